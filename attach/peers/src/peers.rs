@@ -26,7 +26,7 @@ use crate::address::{Address, NodeAddress};
 use crate::candidates::Candidates;
 use crate::config::PeersConfig;
 use crate::credentials::{self, Credentials, CredentialsError};
-use crate::request_queue::RequestQueue;
+use crate::request_queue::{RequestQueue, TRANSPORT_DATA_BYTES};
 
 /// The first wait before reconnecting to a lost node; a restarted process listens within milliseconds.
 const RETRY_MIN: Duration = Duration::from_millis(5);
@@ -146,6 +146,7 @@ impl Peers {
         let mut options = Options::new(identity, roots, getrandom::u64().map_err(PeersError::Random)?, versions);
         options.cluster = config.cluster;
         options.probes_from = Some(PROBES_FROM);
+        options.queue_bytes.data = TRANSPORT_DATA_BYTES;
         options.shared_payloads = Some(shared_payloads);
         Ok(Peers {
             transport: Transport::new(options, registry, tokens)?,
@@ -357,6 +358,8 @@ impl Peers {
             TransportEvent::Closed { reason, .. } => self.on_closed(now, node, reason.to_string()),
             TransportEvent::Writable { connection } => {
                 peer.waiting.pass_on(&mut (&mut self.transport, connection));
+                // No event reaches the owner, so it might sleep without another flush.
+                self.transport.flush();
             }
         }
         None

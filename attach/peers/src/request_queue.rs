@@ -1,20 +1,25 @@
 //! [`RequestQueue`]: the requests that wait for one connection to a storage node.
 //!
 //! On a full link they wait for seconds, which a client cannot distinguish from a loss or from a dead leader. So its
-//! questions overtake the data, and the repetition of a request that has not left yet is dropped.
+//! questions overtake the data, and the repetition of a request that has not left yet is dropped. The volumes get equal
+//! shares of the connection, so that one that writes little does not wait for the windows of all others.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use holdfast_types::block::Operation;
+use holdfast_types::block::{Operation, REQUEST_BYTES_MAX};
+use holdfast_types::fair_queue::FairQueue;
 use holdfast_types::id::VolumeId;
 use holdfast_wire_protocol::session::{Epoch, Request, Session};
 use holdfast_wire_transport::{Class, ConnectionId, Frame, SendError, Transport};
 
+/// The limit of the transport's queue for data, in which no volume overtakes another. It takes two of the longest requests, and
+/// asks for more while one is left.
+pub(crate) const TRANSPORT_DATA_BYTES: usize = 3 * REQUEST_BYTES_MAX as usize;
 /// Frames of one class that wait behind the transport's own queue. Their data belongs to the clients' windows, so it is in
 /// memory anyway. Further ones are dropped, and their clients send them again.
 const FRAMES_WAITING_MAX: usize = 16 << 10;
 /// With less data before it, a request leaves long before its client repeats it or doubts the leader.
-const BACKLOG_BYTES_MIN: u64 = 512 << 10;
+const BACKLOG_BYTES_MIN: usize = 512 << 10;
 
 /// The queues of a connection in the transport.
 pub(crate) trait Outlet {
@@ -28,13 +33,19 @@ pub(crate) trait Outlet {
 pub(crate) struct RequestQueue {
     /// The frames that the transport had no space for.
     control: VecDeque<Frame>,
-    data: VecDeque<Frame>,
-    /// The bytes of all data frames that were accepted here, and of those that were passed on to the transport.
-    accepted_bytes: u64,
+    data: FairQueue<VolumeId, DataFrame>,
+    /// The bytes of all data frames that were passed on to the transport.
     passed_bytes: u64,
-    /// The requests that were queued behind a backlog, in order, each with `accepted_bytes` after it.
-    delayed: VecDeque<(u64, RequestKey)>,
+    /// The delayed requests that were passed on, in order, each with `passed_bytes` after it.
+    passed_keys: VecDeque<(u64, RequestKey)>,
+    /// The requests that were queued behind a backlog, until they are known to have left.
     delayed_keys: BTreeSet<RequestKey>,
+}
+
+struct DataFrame {
+    frame: Frame,
+    /// Set if it was queued behind a backlog.
+    delayed_key: Option<RequestKey>,
 }
 
 /// What a request has in common with its repetitions only.
@@ -66,38 +77,43 @@ impl RequestQueue {
     /// `frame`: the encoded request.
     pub fn send(&mut self, outlet: &mut impl Outlet, request: &Request, frame: Frame) {
         let Request::Io { volume, stamp, operation, .. } = request else { return self.send_control(outlet, frame) };
-        let left_bytes = self.passed_bytes.saturating_sub(outlet.queued_data_bytes() as u64);
-        let has_backlog = self.accepted_bytes - left_bytes >= BACKLOG_BYTES_MIN;
+        let queued_bytes = outlet.queued_data_bytes();
+        let has_backlog = self.data.bytes() + queued_bytes >= BACKLOG_BYTES_MIN;
         // A flush is also how a client asks who leads. It concerns only writes that were answered.
         if has_backlog && matches!(operation, Operation::Flush) {
             return self.send_control(outlet, frame);
         }
-        while let Some((_, key)) = self.delayed.pop_front_if(|(end, _)| *end <= left_bytes) {
+        let left_bytes = self.passed_bytes.saturating_sub(queued_bytes as u64);
+        while let Some((_, key)) = self.passed_keys.pop_front_if(|(end, _)| *end <= left_bytes) {
             self.delayed_keys.remove(&key);
         }
         let key = RequestKey { volume: *volume, epoch: stamp.epoch, session: stamp.session, sequence: stamp.sequence };
         if self.delayed_keys.contains(&key) || self.data.len() >= FRAMES_WAITING_MAX {
             return;
         }
-        self.accepted_bytes += frame.wire_bytes() as u64;
-        if has_backlog {
-            self.delayed.push_back((self.accepted_bytes, key));
-            self.delayed_keys.insert(key);
+        let data = DataFrame { frame, delayed_key: has_backlog.then_some(key) };
+        self.delayed_keys.extend(data.delayed_key);
+        if self.control.is_empty() && self.data.is_empty() && outlet.offer(Class::Data, &data.frame) {
+            return self.on_passed(&data);
         }
-        self.data.push_back(frame);
-        if self.data.len() == 1 {
-            self.pass_on(outlet);
-        }
+        let bytes = data.frame.wire_bytes();
+        self.data.push(*volume, data, bytes);
     }
 
     /// Moves frames to the transport while it has space. No data overtakes a control frame.
     pub fn pass_on(&mut self, outlet: &mut impl Outlet) {
         while self.control.pop_front_if(|frame| outlet.offer(Class::Control, frame)).is_some() {}
         while self.control.is_empty()
-            && let Some(frame) = self.data.pop_front_if(|frame| outlet.offer(Class::Data, frame))
+            && self.data.front().is_some_and(|data| outlet.offer(Class::Data, &data.frame))
+            && let Some((_, data)) = self.data.take()
         {
-            self.passed_bytes += frame.wire_bytes() as u64;
+            self.on_passed(&data);
         }
+    }
+
+    fn on_passed(&mut self, data: &DataFrame) {
+        self.passed_bytes += data.frame.wire_bytes() as u64;
+        self.passed_keys.extend(data.delayed_key.map(|key| (self.passed_bytes, key)));
     }
 
     fn send_control(&mut self, outlet: &mut impl Outlet, frame: Frame) {
@@ -136,13 +152,15 @@ mod tests {
     struct Bench {
         queue: RequestQueue,
         outlet: Queues,
+        /// The number of the volume that sends next.
+        volume: u8,
     }
 
     impl Bench {
         /// The kind of the frame is the sequence number.
         fn send(&mut self, sequence: u16, operation: Operation) {
             let stamp = Stamp { epoch: Epoch(1), session: Session(1), sequence: sequence.into(), oldest: 0 };
-            let volume = VolumeId::from_bytes([1; 16]).unwrap();
+            let volume = VolumeId::from_bytes([self.volume + 1; 16]).unwrap();
             let request = Request::Io { volume, stamp, seen: Position::default(), operation };
             let encoded = request.encode();
             let frame = Frame { kind: sequence, meta: encoded.meta, payload: encoded.payload };
@@ -170,6 +188,17 @@ mod tests {
         bench.write(0..6);
         bench.send(9, Operation::Flush);
         assert_eq!(bench.take(20), [9, 0, 1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn volumes_take_turns_and_a_short_write_comes_first() {
+        let mut bench = Bench::default();
+        bench.write(0..8);
+        bench.volume = 1;
+        bench.write(10..14);
+        bench.volume = 2;
+        bench.send(20, Operation::Write { offset: 0, data: vec![0; 4096].into() });
+        assert_eq!(bench.take(20), [0, 1, 2, 3, 20, 4, 10, 5, 11, 6, 12, 7, 13]);
     }
 
     #[test]

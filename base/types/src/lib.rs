@@ -7,6 +7,7 @@
 pub mod block;
 pub mod change;
 pub mod device_rule;
+pub mod fair_queue;
 pub mod fields;
 pub mod id;
 pub mod log;

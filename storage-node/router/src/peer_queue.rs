@@ -1,17 +1,14 @@
 //! [`PeerQueue`]: the messages of groups that wait for the connection to another node.
 //!
 //! Every group may have a window of entries in flight to a peer, and all groups share one connection. So their messages
-//! wait here, and the groups get equal shares of its bytes (start-time fair queuing): a group that sends little waits for
-//! at most one message of each other group. The messages of one group keep their order. Rebuilds and
-//! repairs have a second queue of this kind.
+//! wait here, and the groups get equal shares of its bytes. Rebuilds and repairs have a second queue of this kind.
 //!
 //! A leader whose entries wait long sends them again. Such a repetition is dropped while the first copy still waits, or
 //! each delay would add more delay.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use holdfast_storage_node_replica::wire::AppendedEntries;
 use holdfast_storage_node_shard::{INFLIGHT_BYTES_MAX, WAITING_BYTES_MAX};
+use holdfast_types::fair_queue::FairQueue;
 use holdfast_types::id::{GroupId, ReplicaId};
 use holdfast_wire_protocol::wire::Encoded;
 
@@ -28,91 +25,40 @@ pub(crate) type Stream = Option<(GroupId, ReplicaId)>;
 
 #[derive(Default)]
 pub(crate) struct PeerQueue {
-    /// Only streams with messages.
-    streams: BTreeMap<Stream, StreamQueue>,
-    /// Each stream by the turn of its first message, which counts the bytes that the stream has sent. Of equal turns, the
-    /// one with the lower ticket is first.
-    turns: BTreeMap<(u64, u64), Stream>,
-    /// Counts the turns that were given out.
-    tickets: u64,
-    /// The turn of the message that left last. A stream that begins to wait starts here.
-    present_turn: u64,
-    bytes: usize,
-}
-
-#[derive(Default)]
-struct StreamQueue {
-    messages: VecDeque<(Encoded, Option<AppendedEntries>)>,
-    bytes: usize,
+    messages: FairQueue<Stream, (Encoded, Option<AppendedEntries>)>,
 }
 
 impl PeerQueue {
     pub(crate) fn is_empty(&self) -> bool {
-        self.streams.is_empty()
+        self.messages.is_empty()
     }
 
     pub(crate) fn has_stream(&self, stream: Stream) -> bool {
-        self.streams.contains_key(&stream)
+        self.messages.bytes_of(stream) > 0
     }
 
     /// `entries`: those in the message. Returns false if a limit refuses it.
     pub(crate) fn push(&mut self, stream: Stream, message: Encoded, entries: Option<AppendedEntries>) -> bool {
-        let (bytes, waiting) = (size_of(&message), self.streams.get(&stream));
-        if waiting.zip(entries).is_some_and(|(waiting, entries)| waiting.contains(entries)) {
+        if entries.is_some_and(|entries| self.has_stream(stream) && self.contains(stream, entries)) {
             return true;
         }
-        let stream_bytes = waiting.map_or(0, |waiting| waiting.bytes);
-        if stream_bytes + bytes > GROUP_BYTES_MAX || self.bytes + bytes > CONNECTION_BYTES_MAX {
+        let bytes = size_of(&message);
+        if self.messages.bytes_of(stream) + bytes > GROUP_BYTES_MAX
+            || self.messages.bytes() + bytes > CONNECTION_BYTES_MAX
+        {
             return false;
         }
-        let queue = self.streams.entry(stream).or_default();
-        queue.messages.push_back((message, entries));
-        queue.bytes += bytes;
-        if queue.messages.len() == 1 {
-            self.give_turn(stream, self.present_turn);
-        }
-        self.bytes += bytes;
-        self.assert_invariants();
+        self.messages.push(stream, (message, entries), bytes);
         true
     }
 
     pub(crate) fn take(&mut self) -> Option<(Stream, Encoded)> {
-        let ((turn, _), stream) = self.turns.pop_first()?;
-        assert!(turn >= self.present_turn, "turns only advance");
-        let queue = self.streams.get_mut(&stream).expect("a stream with a turn has messages");
-        let (message, _) = queue.messages.pop_front().expect("a stream with a turn has messages");
-        let bytes = size_of(&message);
-        queue.bytes -= bytes;
-        self.bytes -= bytes;
-        self.present_turn = turn;
-        if queue.messages.is_empty() {
-            self.streams.remove(&stream);
-            // Otherwise a stream with one message at a time would always come first.
-            let next_turn = self.turns.keys().next().map_or(turn, |(next_turn, _)| *next_turn);
-            self.present_turn = next_turn.min(turn + bytes as u64);
-        } else {
-            self.give_turn(stream, turn + bytes as u64);
-        }
-        self.assert_invariants();
-        Some((stream, message))
+        self.messages.take().map(|(stream, (message, _))| (stream, message))
     }
 
-    fn give_turn(&mut self, stream: Stream, turn: u64) {
-        self.tickets += 1;
-        self.turns.insert((turn, self.tickets), stream);
-    }
-
-    fn assert_invariants(&self) {
-        assert_eq!(self.streams.len(), self.turns.len(), "each stream has one turn");
-        assert_eq!(self.streams.is_empty(), self.bytes == 0, "only messages are counted");
-        debug_assert_eq!(self.streams.values().map(|queue| queue.bytes).sum::<usize>(), self.bytes);
-    }
-}
-
-impl StreamQueue {
-    /// Whether the waiting messages have all of these entries, in their order.
-    fn contains(&self, entries: AppendedEntries) -> bool {
-        let waiting = self.messages.iter().filter_map(|(_, waiting)| *waiting);
+    /// Whether the waiting messages of the stream have all of these entries, in their order.
+    fn contains(&self, stream: Stream, entries: AppendedEntries) -> bool {
+        let waiting = self.messages.messages_of(stream).filter_map(|(_, waiting)| *waiting);
         let mut covered = entries.previous;
         for waiting in waiting.filter(|waiting| waiting.term == entries.term) {
             if waiting.previous <= covered {
@@ -166,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn short_messages_wait_for_at_most_one_of_each_deep_queue() {
+    fn short_messages_precede_the_long_ones_of_deep_queues() {
         let mut queue = PeerQueue::default();
         (1..=2).for_each(|group| push_window(&mut queue, group));
         assert_eq!(take(&mut queue, 3), [101, 201, 102]);
         (0..3).for_each(|previous| assert!(push(&mut queue, 9, 1, (previous, previous + 1), 4096)));
-        assert_eq!(take(&mut queue, 5), [202, 901, 902, 903, 103]);
+        assert_eq!(take(&mut queue, 5), [901, 902, 903, 202, 103]);
     }
 
     #[test]
@@ -186,6 +132,17 @@ mod tests {
             }
         }
         assert!(sent.contains(&201) && sent.contains(&202), "{sent:?}");
+    }
+
+    #[test]
+    fn a_long_message_waits_for_as_many_bytes_of_short_ones() {
+        let mut queue = PeerQueue::default();
+        push_window(&mut queue, 2);
+        let is_long_one_next = |_: &usize| {
+            assert!(push(&mut queue, 1, 1, (0, 1), MIB / 8));
+            take(&mut queue, 1) == [201]
+        };
+        assert_eq!((0..20).find(is_long_one_next), Some(7));
     }
 
     #[test]

@@ -32,8 +32,8 @@ pub trait Liveness {
     fn reads(&self, node: NodeId) -> u16;
     /// Whether the peer's node was reported as suspected, and has not recovered since.
     fn is_suspected(&self, peer: ReplicaId) -> bool;
-    /// Whether the peer's node goes on answering heartbeats, but too late for a lease.
-    fn is_congested(&self, peer: ReplicaId) -> bool;
+    /// Whether the peer's node has lately answered a heartbeat too late for a lease.
+    fn answers_late(&self, peer: ReplicaId) -> bool;
     /// How long the disk of a replica, which may be this one, has lately needed for a write; `None` if its node is
     /// silent.
     fn write_time(&self, replica: ReplicaId) -> Option<Duration>;

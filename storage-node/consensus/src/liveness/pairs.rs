@@ -157,8 +157,8 @@ impl Pairs {
     }
 
     /// See `Liveness`.
-    pub fn is_congested(&self, node: NodeId) -> bool {
-        self.pairs.get(&node).is_some_and(|pair| pair.congestion.lasts(pair.beat_at))
+    pub fn answers_late(&self, node: NodeId) -> bool {
+        self.pairs.get(&node).is_some_and(|pair| pair.congestion.has_recent_delay(pair.beat_at))
     }
 
     pub fn own_disk(&self) -> DiskTimes {
@@ -235,8 +235,6 @@ impl Pairs {
         };
         if is_late && !bugs::CONGESTION_TAKEN_FOR_FAILURE.is_planted() {
             pair.congestion.on_late_answer(pair.beat_at);
-        } else {
-            pair.congestion.on_prompt_answer();
         }
         let Some(place) = place else { return };
         let (_, sent_at) = pair.outstanding[place];

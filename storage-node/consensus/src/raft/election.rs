@@ -9,7 +9,7 @@
 //! was elected.
 //!
 //! An election takes a flush at the candidate and then one at the voters. No replica that takes part in it starts the
-//! next one before the disks have had the time for that.
+//! next one before the disks have had the time for that. A candidate also waits for votes on links that are late.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use holdfast_types::id::ReplicaId;
 
 use crate::bugs;
 use crate::effect::Effect;
-use crate::entry::{Body, Command, Entry};
+use crate::entry::{Body, Command, Configuration, Entry};
 use crate::liveness::Liveness;
 use crate::liveness::disk_times::vote_wait;
 use crate::message::MessageBody;
@@ -31,6 +31,9 @@ use holdfast_types::time::Timestamp;
 
 /// Waits between candidacies double from half a lease up to this many half leases.
 const ELECTION_BACKOFF_MAX: u32 = 8;
+
+/// A candidate waits for votes on late links for this many leases beyond [`candidacy_max`].
+const LATE_VOTES_LEASES: u32 = 8;
 
 /// A follower that is asked for its vote doubts its leader after this many leases without a message from it. An idle
 /// leader sends nothing, so neither the request nor the silence alone is a reason.
@@ -236,7 +239,8 @@ impl<C: Command> Raft<C> {
             self.arm_election(allowed);
             return;
         }
-        if self.election_awaits_disks(liveness) && !bugs::ELECTION_IGNORES_DISKS.is_planted() {
+        let awaits_disks = self.election_awaits_disks(liveness) && !bugs::ELECTION_IGNORES_DISKS.is_planted();
+        if awaits_disks || self.candidacy_awaits_late_links(liveness) {
             if !self.awaits_hard_state_flush() {
                 self.ask_for_votes();
             }
@@ -306,7 +310,7 @@ impl<C: Command> Raft<C> {
         }
         if let State::Candidate(ballot) = &self.state
             && !ballot.rejected.is_empty()
-            && !self.configuration().agreed(|voter| !ballot.rejected.contains(&voter) && !liveness.is_suspected(voter))
+            && !self.may_still_win(liveness, ballot)
         {
             return false;
         }
@@ -314,6 +318,19 @@ impl<C: Command> Raft<C> {
         let own = liveness.write_time(self.options.id).unwrap_or_default();
         let wait = vote_wait(self.quorum_write_time(liveness).max(own));
         self.leader.is_none() && self.hard_state_flushed_at.is_some_and(|at| self.now < at + wait)
+    }
+
+    /// Whether votes may be on their way. The next candidacy would discard them, and its own would be as late.
+    fn candidacy_awaits_late_links(&self, liveness: &dyn Liveness) -> bool {
+        let State::Candidate(ballot) = &self.state else { return false };
+        let is_late = |voter| ballot.awaits(voter) && liveness.answers_late(voter) && !liveness.is_suspected(voter);
+        self.now < ballot.until + self.options.lease * LATE_VOTES_LEASES
+            && self.may_still_win(liveness, ballot)
+            && self.others(Configuration::is_voter).into_iter().any(is_late)
+    }
+
+    fn may_still_win(&self, liveness: &dyn Liveness, ballot: &Ballot) -> bool {
+        self.configuration().agreed(|voter| !ballot.rejected.contains(&voter) && !liveness.is_suspected(voter))
     }
 
     /// The time from which a vote for `candidate` breaks no promise: immediately if the promise was made to `candidate`

@@ -367,7 +367,7 @@ impl<C: Command> Raft<C> {
     fn is_quorum_congested(&self, liveness: &dyn Liveness) -> bool {
         let State::Leader(leading) = &self.state else { return false };
         let answers_late =
-            |voter| leading.peers.contains_key(&voter) && liveness.is_congested(voter) && !liveness.is_suspected(voter);
+            |voter| leading.peers.contains_key(&voter) && liveness.answers_late(voter) && !liveness.is_suspected(voter);
         leading.peers.keys().any(|peer| answers_late(*peer))
             && self.configuration().agreed(|voter| answers_late(voter) || self.will_support(liveness, voter))
     }

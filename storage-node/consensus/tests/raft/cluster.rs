@@ -76,8 +76,8 @@ impl Liveness for View<'_> {
     fn is_suspected(&self, peer: ReplicaId) -> bool {
         self.0.is_reported(node(number(peer)))
     }
-    fn is_congested(&self, peer: ReplicaId) -> bool {
-        self.0.is_congested(node(number(peer)))
+    fn answers_late(&self, peer: ReplicaId) -> bool {
+        self.0.answers_late(node(number(peer)))
     }
     fn write_time(&self, replica: ReplicaId) -> Option<Duration> {
         self.0.disk(node(number(replica))).map(|disk| disk.write)

@@ -142,6 +142,29 @@ fn pass_congested_second(bench: &mut Bench) -> bool {
     was_suspected
 }
 
+/// A candidate of term 2 whose only other voter has answered heartbeats late for so many seconds.
+fn candidate_on_late_link(seconds: u32) -> Bench {
+    let mut bench = Bench::new(&[1, 2], &[1], 1);
+    bench.promise(2);
+    for _ in 0..5 {
+        pass_congested_second(&mut bench);
+    }
+    bench.stand();
+    for _ in 0..seconds {
+        pass_congested_second(&mut bench);
+    }
+    bench
+}
+
+#[test]
+fn a_candidate_waits_some_seconds_for_a_vote_on_a_late_link() {
+    let mut bench = candidate_on_late_link(3);
+    bench.hear(2, 2, GRANTED);
+    bench.hear(2, 2, MessageBody::VoteConfirmed);
+    assert_eq!(bench.standing(), Standing::Leader);
+    assert_eq!(candidate_on_late_link(6).standing(), Standing::PreCandidate);
+}
+
 /// A leader whose entries have been on a congested link for a minute.
 fn congested_leader() -> Bench {
     let mut bench = leader_with_entries_in_flight();
@@ -150,7 +173,7 @@ fn congested_leader() -> Bench {
         bench.wait(LEASE / 3);
         bench.promised_by(&[2], SUPPORT);
     }
-    for _ in 0..5 {
+    for _ in 0..3 {
         assert!(pass_congested_second(&mut bench));
     }
     for _ in 0..60 {

@@ -107,8 +107,8 @@ impl Liveness for View<'_> {
         self.directory.get(&peer).is_some_and(|node| self.pairs.is_reported(*node))
     }
 
-    fn is_congested(&self, peer: ReplicaId) -> bool {
-        self.directory.get(&peer).is_some_and(|node| self.pairs.is_congested(*node))
+    fn answers_late(&self, peer: ReplicaId) -> bool {
+        self.directory.get(&peer).is_some_and(|node| self.pairs.answers_late(*node))
     }
 
     fn write_time(&self, replica: ReplicaId) -> Option<Duration> {

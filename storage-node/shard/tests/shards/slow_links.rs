@@ -48,6 +48,45 @@ fn a_leader_that_gets_only_late_answers_serves_and_is_replaced() {
     assert_ne!(cluster.leader().unwrap(), slow);
 }
 
+/// The link of the leader is late for two seconds, and then prompt for two, as a full link is between losses.
+fn write_through_a_delay(cluster: &mut Cluster, host: &mut Host, delay_ms: u64) {
+    let (node, delay) = (cluster.leader().unwrap(), Duration::from_millis(delay_ms));
+    cluster.slow_link = Some(SlowLink { node, delay, per_kib: Duration::ZERO });
+    assert!(host.write_for(cluster, 2) > 1);
+    cluster.slow_link = None;
+    host.write_for(cluster, 2);
+}
+
+/// The answers renew no lease, and the heartbeats still come too often for a suspicion.
+#[test]
+fn a_leader_stays_from_the_first_late_answer_on() {
+    let mut cluster = Cluster::new();
+    let mut host = Host::attach(&cluster, &[0, 1, 2]);
+    host.write_for(&mut cluster, 1);
+    let term = cluster.term();
+    write_through_a_delay(&mut cluster, &mut host, 160);
+    assert_eq!(cluster.term(), term);
+}
+
+#[test]
+fn congestion_outlasts_prompt_answers_and_ends_after_ten_seconds() {
+    let mut cluster = Cluster::new();
+    let mut host = Host::attach(&cluster, &[0, 1, 2]);
+    host.write_for(&mut cluster, 1);
+    write_through_a_delay(&mut cluster, &mut host, 160);
+    let (leader, term) = (cluster.leader().unwrap(), cluster.term());
+    cluster.cut_off = Some(leader);
+    cluster.pass(Duration::from_secs(1));
+    cluster.cut_off = None;
+    host.write_for(&mut cluster, 11);
+    assert_eq!(cluster.term(), term);
+
+    cluster.cut_off = Some(leader);
+    cluster.pass(Duration::from_millis(700));
+    cluster.stop(leader);
+    assert!(cluster.leader().is_some());
+}
+
 /// The writes in flight need longer than one transfer may take.
 #[test]
 fn a_leader_whose_link_is_narrow_hands_over_and_is_named() {

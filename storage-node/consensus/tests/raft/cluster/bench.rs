@@ -59,7 +59,7 @@ impl Bench {
     }
 
     /// All voters grant the pre-vote.
-    fn stand(&mut self) {
+    pub fn stand(&mut self) {
         self.time_out();
         let term = self.node.raft.term().0 + 1;
         for voter in self.others() {

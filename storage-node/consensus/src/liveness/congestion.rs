@@ -16,18 +16,19 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 const SAME_DELAY: Duration = Duration::from_millis(500);
 /// So many delays, each within [`PATIENCE`] of the former, are congestion.
 const DELAYS_MIN: u32 = 3;
-/// Congestion ends after so long without a late answer.
+/// Congestion ends so long after the last such series. Single delays do not prolong it.
 const ENDS_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
     delays: u32,
     last_delay_at: Timestamp,
+    lasts_until: Timestamp,
 }
 
 impl Congestion {
     pub fn lasts(&self, now: Timestamp) -> bool {
-        self.delays >= DELAYS_MIN && now.since(self.last_delay_at) < ENDS_AFTER
+        now < self.lasts_until
     }
 
     /// Whether congestion lasts, or may have begun.
@@ -37,9 +38,14 @@ impl Congestion {
 
     /// The answer to a heartbeat has come too late to renew a lease without a gap.
     pub fn on_late_answer(&mut self, now: Timestamp) {
-        if now.since(self.last_delay_at) >= SAME_DELAY {
-            self.delays = if self.has_recent_delay(now) { self.delays.saturating_add(1) } else { 1 };
-            self.last_delay_at = now;
+        let since_last = now.since(self.last_delay_at);
+        if since_last < SAME_DELAY {
+            return;
+        }
+        self.delays = if since_last < PATIENCE { self.delays.saturating_add(1) } else { 1 };
+        self.last_delay_at = now;
+        if self.delays >= DELAYS_MIN {
+            self.lasts_until = now + ENDS_AFTER;
         }
     }
 }
@@ -62,5 +68,14 @@ mod tests {
             assert_eq!(congestion.has_recent_delay(now + PATIENCE), expected, "{interval_ms} ms");
             assert!(!congestion.has_recent_delay(now + ENDS_AFTER));
         }
+    }
+
+    #[test]
+    fn single_delays_do_not_prolong_congestion() {
+        let at = |seconds| Timestamp::ZERO + Duration::from_secs(seconds);
+        let mut congestion = Congestion::default();
+        [10, 11, 12, 16, 20].into_iter().for_each(|seconds| congestion.on_late_answer(at(seconds)));
+        assert!(congestion.lasts(at(21)));
+        assert!(!congestion.lasts(at(22)));
     }
 }

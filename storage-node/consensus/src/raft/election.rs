@@ -323,7 +323,9 @@ impl<C: Command> Raft<C> {
     /// Whether votes may be on their way. The next candidacy would discard them, and its own would be as late.
     fn candidacy_awaits_late_links(&self, liveness: &dyn Liveness) -> bool {
         let State::Candidate(ballot) = &self.state else { return false };
-        let is_late = |voter| ballot.awaits(voter) && liveness.answers_late(voter) && !liveness.is_suspected(voter);
+        let may_vote =
+            |voter| ballot.awaits(voter) && ballot.abstaining != Some(voter) && !liveness.is_suspected(voter);
+        let is_late = |voter| may_vote(voter) && liveness.answers_late(voter);
         self.now < ballot.until + self.options.lease * LATE_VOTES_LEASES
             && self.may_still_win(liveness, ballot)
             && self.others(Configuration::is_voter).into_iter().any(is_late)

@@ -198,7 +198,7 @@ impl<S: StateMachine> Replica<S> {
         matches!(result, Ok(()) | Err(Refusal::Transferring))
     }
 
-    /// This replica is not the leader, or has no lease although its links are not congested.
+    /// This replica is not the leader, or has no lease although its links are not late.
     pub fn propose(&mut self, context: &mut Context<'_>, command: LogCommand) -> Result<Position, Refusal> {
         if self.stopped.is_some() {
             return Err(Refusal::NotLeader { leader: None });
@@ -276,7 +276,7 @@ impl<S: StateMachine> Replica<S> {
     /// Brings the group, which this replica must lead, one step closer to having exactly these voters. The caller
     /// repeats the call until it returns [`Change::Done`]; only one change runs at a time, regardless of the caller.
     ///
-    /// This replica is not the leader, or has no lease although its links are not congested.
+    /// This replica is not the leader, or has no lease although its links are not late.
     pub fn change_configuration(&mut self, context: &mut Context<'_>, voters: &Directory) -> Result<Change, Refusal> {
         if self.stopped.is_some() || !self.raft.is_leader() {
             return Err(Refusal::NotLeader { leader: self.raft.leader() });

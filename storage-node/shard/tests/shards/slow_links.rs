@@ -50,7 +50,8 @@ fn a_leader_that_gets_only_late_answers_serves_and_is_replaced() {
 
 /// The link of the leader is late for two seconds, and then prompt for two, as a full link is between losses.
 fn write_through_a_delay(cluster: &mut Cluster, host: &mut Host, delay_ms: u64) {
-    let (node, delay) = (cluster.leader().unwrap(), Duration::from_millis(delay_ms));
+    let node = cluster.leader().unwrap();
+    let delay = Duration::from_millis(delay_ms);
     cluster.slow_link = Some(SlowLink { node, delay, per_kib: Duration::ZERO });
     assert!(host.write_for(cluster, 2) > 1);
     cluster.slow_link = None;
@@ -74,7 +75,8 @@ fn congestion_outlasts_prompt_answers_and_ends_after_ten_seconds() {
     let mut host = Host::attach(&cluster, &[0, 1, 2]);
     host.write_for(&mut cluster, 1);
     write_through_a_delay(&mut cluster, &mut host, 160);
-    let (leader, term) = (cluster.leader().unwrap(), cluster.term());
+    let leader = cluster.leader().unwrap();
+    let term = cluster.term();
     cluster.cut_off = Some(leader);
     cluster.pass(Duration::from_secs(1));
     cluster.cut_off = None;

@@ -32,8 +32,8 @@ const READS_PENDING_MAX: usize = 4096;
 const QUORUM_PATIENCE_LEASES: u32 = 4;
 /// How often in a row that time starts again while the answers of a quorum wait behind entries: ten seconds in all.
 const QUORUM_EXTENSIONS_MAX: u32 = 7;
-/// The same while their links are congested: two minutes, in which a window of entries passes at 600 kbit/s.
-const CONGESTED_EXTENSIONS_MAX: u32 = 100;
+/// The same while they answer heartbeats late: two minutes, in which a window of entries passes at 600 kbit/s.
+const LATE_EXTENSIONS_MAX: u32 = 100;
 /// For how many leases a leadership transfer may take.
 const TRANSFER_LEASES: u32 = 2;
 /// The first wait for an overdue answer is half a lease; further waits double up to this many half leases.
@@ -69,9 +69,9 @@ pub(crate) struct Leading {
     /// This replica steps down at this time unless it has a lease by then. Set when the quorum is in doubt.
     check_quorum_at: Option<Timestamp>,
     /// How often that time was extended since this leader last had a lease at it: for answers behind entries, and for
-    /// congestion. The first wait follows the second when a link recovers, so each has its own limit.
+    /// late answers. The first wait follows the second when a link recovers, so each has its own limit.
     quorum_extensions: u32,
-    congested_extensions: u32,
+    late_extensions: u32,
     /// A distrusted voter without which this leader had no quorum at its election. Never changes.
     abstaining: Option<ReplicaId>,
     /// When idle followers are notified of a commit that no append has carried to them yet.
@@ -120,7 +120,7 @@ impl Leading {
             lease_until: None,
             check_quorum_at: Some(check_quorum_at),
             quorum_extensions: 0,
-            congested_extensions: 0,
+            late_extensions: 0,
             abstaining,
             notice_at: None,
             uncommitted_bytes,
@@ -303,7 +303,7 @@ impl<C: Command> Raft<C> {
         let now = self.now;
         let lease = self.lease_holds(liveness);
         let next_check_at = now + self.quorum_patience();
-        let is_congested = !lease && self.is_quorum_congested(liveness);
+        let is_late = !lease && self.is_quorum_late(liveness);
         let is_behind_entries = !lease && self.is_quorum_behind_entries(liveness);
         let is_quorum_reachable = self.is_quorum_reachable();
         self.maybe_extend_transfer(liveness);
@@ -329,8 +329,8 @@ impl<C: Command> Raft<C> {
             }
             Some(false) => leading.transfer = None,
             None if check && !lease && leading.is_healing_voter() => leading.check_quorum_at = Some(next_check_at),
-            None if check && is_congested && leading.congested_extensions < CONGESTED_EXTENSIONS_MAX => {
-                leading.congested_extensions += 1;
+            None if check && is_late && leading.late_extensions < LATE_EXTENSIONS_MAX => {
+                leading.late_extensions += 1;
                 leading.check_quorum_at = Some(next_check_at);
             }
             None if check && is_behind_entries && leading.quorum_extensions < QUORUM_EXTENSIONS_MAX => {
@@ -340,7 +340,7 @@ impl<C: Command> Raft<C> {
             None if check && !lease => self.become_follower(liveness, self.term(), None),
             None if check => {
                 leading.quorum_extensions = 0;
-                leading.congested_extensions = 0;
+                leading.late_extensions = 0;
                 // The lease may rest on the last promise of a lost node, and nothing would wake an idle leader again.
                 leading.check_quorum_at = (!is_quorum_reachable).then_some(next_check_at);
             }
@@ -364,7 +364,7 @@ impl<C: Command> Raft<C> {
 
     /// Whether a quorum needs nodes that answer late. A successor may have no better links, and its clients would send all
     /// their writes again.
-    fn is_quorum_congested(&self, liveness: &dyn Liveness) -> bool {
+    fn is_quorum_late(&self, liveness: &dyn Liveness) -> bool {
         let State::Leader(leading) = &self.state else { return false };
         let answers_late =
             |voter| leading.peers.contains_key(&voter) && liveness.answers_late(voter) && !liveness.is_suspected(voter);
@@ -547,7 +547,7 @@ impl<C: Command> Raft<C> {
         if !self.lease_holds(liveness) {
             self.seek_quorum();
             // Late answers renew no lease, and still commit entries.
-            if !self.is_quorum_congested(liveness) {
+            if !self.is_quorum_late(liveness) {
                 return Err(Refusal::NoLease);
             }
         }

@@ -49,10 +49,9 @@ fn a_leader_that_gets_only_late_answers_serves_and_is_replaced() {
 }
 
 /// The link of the leader is late for two seconds, and then prompt for two, as a full link is between losses.
-fn write_through_a_delay(cluster: &mut Cluster, host: &mut Host, delay_ms: u64) {
+fn write_through_a_delay(cluster: &mut Cluster, host: &mut Host) {
     let node = cluster.leader().unwrap();
-    let delay = Duration::from_millis(delay_ms);
-    cluster.slow_link = Some(SlowLink { node, delay, per_kib: Duration::ZERO });
+    cluster.slow_link = Some(SlowLink { node, delay: Duration::from_millis(160), per_kib: Duration::ZERO });
     assert!(host.write_for(cluster, 2) > 1);
     cluster.slow_link = None;
     host.write_for(cluster, 2);
@@ -65,7 +64,7 @@ fn a_leader_stays_from_the_first_late_answer_on() {
     let mut host = Host::attach(&cluster, &[0, 1, 2]);
     host.write_for(&mut cluster, 1);
     let term = cluster.term();
-    write_through_a_delay(&mut cluster, &mut host, 160);
+    write_through_a_delay(&mut cluster, &mut host);
     assert_eq!(cluster.term(), term);
 }
 
@@ -74,7 +73,7 @@ fn congestion_outlasts_prompt_answers_and_ends_after_ten_seconds() {
     let mut cluster = Cluster::new();
     let mut host = Host::attach(&cluster, &[0, 1, 2]);
     host.write_for(&mut cluster, 1);
-    write_through_a_delay(&mut cluster, &mut host, 160);
+    write_through_a_delay(&mut cluster, &mut host);
     let leader = cluster.leader().unwrap();
     let term = cluster.term();
     cluster.cut_off = Some(leader);

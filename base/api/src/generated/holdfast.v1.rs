@@ -1034,6 +1034,12 @@ pub struct ReviveDiskRequest {
 /// The node is about to end.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReviveDiskResponse {}
+/// Has no parameters.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReregisterRequest {}
+/// The node has tried to register.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReregisterResponse {}
 /// Generated client implementations.
 pub mod node_client {
     #![allow(
@@ -1529,6 +1535,32 @@ pub mod node_client {
                 .insert(GrpcMethod::new("holdfast.v1.Node", "ReviveDisk"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes the node register with the metadata plane now, and so apply the settings of the cluster. Only for role node.
+        /// Returns when it has tried. Every node also registers by itself every five seconds.
+        pub async fn reregister(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReregisterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReregisterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Node/Reregister",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Node", "Reregister"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1694,6 +1726,15 @@ pub mod node_server {
             request: tonic::Request<super::ReviveDiskRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReviveDiskResponse>,
+            tonic::Status,
+        >;
+        /// Makes the node register with the metadata plane now, and so apply the settings of the cluster. Only for role node.
+        /// Returns when it has tried. Every node also registers by itself every five seconds.
+        async fn reregister(
+            &self,
+            request: tonic::Request<super::ReregisterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReregisterResponse>,
             tonic::Status,
         >;
     }
@@ -2461,6 +2502,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReviveDiskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Node/Reregister" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReregisterSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ReregisterRequest>
+                    for ReregisterSvc<T> {
+                        type Response = super::ReregisterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReregisterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::reregister(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReregisterSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4783,6 +4867,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Sets the overcommit ratio: how much disk capacity volumes may claim. Existing replicas stay where they are.
+        /// Returns when all storage nodes that answer within two seconds apply it; the others do from their next registration.
         pub async fn set_overcommit(
             &mut self,
             request: impl tonic::IntoRequest<super::SetOvercommitRequest>,
@@ -4950,6 +5035,7 @@ pub mod cluster_server {
             tonic::Status,
         >;
         /// Sets the overcommit ratio: how much disk capacity volumes may claim. Existing replicas stay where they are.
+        /// Returns when all storage nodes that answer within two seconds apply it; the others do from their next registration.
         async fn set_overcommit(
             &self,
             request: tonic::Request<super::SetOvercommitRequest>,

@@ -121,6 +121,7 @@ serve! { Node {
     list_snapshot_blocks(ListSnapshotBlocksRequest) -> ListSnapshotBlocksResponse,
     read_snapshot(ReadSnapshotRequest) -> ReadSnapshotResponse,
     revive_disk(ReviveDiskRequest) -> ReviveDiskResponse,
+    reregister(ReregisterRequest) -> ReregisterResponse,
     get_volume_usage(GetVolumeUsageRequest) -> GetVolumeUsageResponse
 }
 

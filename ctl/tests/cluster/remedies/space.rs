@@ -101,8 +101,25 @@ fn snapshots_stop_their_own_volume_at_the_space_that_is_promised_to_another() {
     assert!(write(&promised, promised_mib));
     assert_eq!(request(&promised, TRIM, 0, 32 * MIB, &[]), 0);
     run(&cluster, advice.command("cluster set"));
-    cluster.wait_remedied([advice]);
     assert!(write(&greedy, 4));
+    cluster.wait_remedied([advice]);
+}
+
+#[test]
+fn overcommit_applies_on_all_nodes_when_the_command_returns() {
+    let cluster = start(&["--nodes", "3"]);
+    let placeable = cluster.json(&["node", "list", "--json"])[0]["disks"][0]["placeableBytes"].as_u64();
+    let promised_mib = placeable.expect("a number") as usize / MIB - 12;
+    run(&cluster, &format!("volume create promised --size {promised_mib}Mi"));
+    run(&cluster, "volume create v --size 4Mi");
+    let socket = cluster.attach("v", "v", &[]);
+    run(&cluster, "cluster set --overcommit 101");
+    for snapshot in 0..6 {
+        for at in 0..4 {
+            assert_eq!(request(&socket, WRITE, at * MIB, MIB, &vec![7; MIB]), 0, "after {snapshot} snapshots");
+        }
+        run(&cluster, &format!("snapshot create v s{snapshot}"));
+    }
 }
 
 #[test]

@@ -21,7 +21,8 @@ use super::lookup::{generation, replica_count};
 use super::services::{PEER_WITHIN, POLL_INTERVAL, Services};
 use super::volume_health::judge_volume;
 use super::{
-    convert, create, disk_life, explain, group, guards, lookup, nodes, origin, registry, replicas, room, snapshots,
+    convert, create, disk_life, explain, group, guards, lookup, nodes, origin, registration, registry, replicas, room,
+    snapshots,
 };
 
 /// The largest page of `list_volumes`.
@@ -211,7 +212,7 @@ impl Cluster for Services {
         if peer != Some(PeerIdentity { role: PeerRole::Node, id: node.as_u128() }) {
             return Err(refuse(Code::PermissionDenied, Reason::NotYourself, "a node can register only itself"));
         }
-        super::registration::note_address(self, &request).await;
+        registration::note_address(self, &request).await;
         registry::record(self, &request).await.map(Response::new)
     }
 
@@ -258,6 +259,7 @@ impl Cluster for Services {
     ) -> Result<Response<v1::SetOvercommitResponse>, Status> {
         let percent = u16::try_from(request.into_inner().percent).unwrap_or(u16::MAX);
         self.change(Command::SetOvercommit(SetOvercommit { percent })).await?;
+        registration::ask_all_to_register(self).await;
         Ok(Response::new(v1::SetOvercommitResponse {}))
     }
 }

@@ -102,11 +102,7 @@ impl Node for Services {
         let seeds = convert::addresses(request.seeds)?;
         let disk_id = self.format(cluster).await?;
         self.call(Call::Learn(seeds)).await?;
-        let requests = registration::requests(self).await;
-        let mut registered = !requests.is_empty();
-        for request in requests {
-            registered &= registration::register_once(self, &request).await.is_ok();
-        }
+        let registered = registration::register_disks(self).await;
         Ok(Response::new(v1::JoinResponse { disk_id, registered }))
     }
 
@@ -343,6 +339,12 @@ impl Node for Services {
     ) -> Result<Response<v1::ReviveDiskResponse>, Status> {
         salvage::revive_disk(self, &request.into_inner()).await?;
         Ok(Response::new(v1::ReviveDiskResponse {}))
+    }
+
+    async fn reregister(&self, _: Request<v1::ReregisterRequest>) -> Result<Response<v1::ReregisterResponse>, Status> {
+        let _registering = self.registering.lock().await;
+        registration::register_disks(self).await;
+        Ok(Response::new(v1::ReregisterResponse {}))
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) async fn keep(services: Arc<Services>) {
     maybe_format(&services).await;
     loop {
         tokio::time::sleep(pause).await;
+        let _registering = services.registering.lock().await;
         let requests = requests(&services).await;
         if requests.is_empty() {
             continue;
@@ -73,11 +74,35 @@ pub(super) async fn keep(services: Arc<Services>) {
     }
 }
 
+/// Tries once to register each disk of this node. Returns whether there are some, and all are registered.
+pub(super) async fn register_disks(services: &Services) -> bool {
+    let requests = requests(services).await;
+    let mut is_registered = !requests.is_empty();
+    for request in requests {
+        is_registered &= register_once(services, &request).await.is_ok();
+    }
+    is_registered
+}
+
+/// Makes all nodes apply the present settings of the cluster, which they get when they register. A node that does not
+/// answer, or that runs an earlier version, gets them with its next report.
+pub(super) async fn ask_all_to_register(services: &Services) {
+    let Ok(catalogue) = services.catalogue().await else { return };
+    let calls = catalogue.peers().into_values().map(async |peer| {
+        let call = async {
+            let channel = services.peer(peer.api_address).await?;
+            NodeClient::new(channel).reregister(v1::ReregisterRequest {}).await
+        };
+        let answer = tokio::time::timeout(PEER_WITHIN, call).await;
+        if !matches!(answer, Ok(Ok(_))) {
+            tracing::debug!(address = peer.api_address, ?answer, "a node gets the new settings with its next report");
+        }
+    });
+    futures::future::join_all(calls).await;
+}
+
 /// Registers at this node if it leads the metadata plane, else at the leader it names, else at any known node.
-pub(super) async fn register_once(
-    services: &Services,
-    request: &v1::RegisterRequest,
-) -> Result<Vec<NodeAddress>, Status> {
+async fn register_once(services: &Services, request: &v1::RegisterRequest) -> Result<Vec<NodeAddress>, Status> {
     let mut last = match registry::record(services, request).await {
         Ok(response) => return on_registered(services, response).await,
         Err(status) => status,
@@ -195,7 +220,7 @@ async fn find_nodes(services: &Services) {
 }
 
 /// What this node reports to the catalogue, for each of its disks; empty while it belongs to no cluster.
-pub(super) async fn requests(services: &Services) -> Vec<v1::RegisterRequest> {
+async fn requests(services: &Services) -> Vec<v1::RegisterRequest> {
     let mut requests = Vec::new();
     for (index, view) in services.disks().await.unwrap_or_default().into_iter().enumerate() {
         requests.extend(request(services, index, &view).await);

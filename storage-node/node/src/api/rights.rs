@@ -57,6 +57,7 @@ pub const RIGHTS: &[(&str, &[PeerRole])] = &[
     ("/holdfast.v1.Node/Watch", ADMIN),
     ("/holdfast.v1.Node/ReadReplica", ADMIN),
     ("/holdfast.v1.Node/ReviveDisk", ADMIN),
+    ("/holdfast.v1.Node/Reregister", NODE),
     ("/holdfast.v1.Pools/StandBy", &[PeerRole::Service]),
 ];
 

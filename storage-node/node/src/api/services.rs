@@ -58,6 +58,8 @@ pub(super) struct Services {
     planners: Arc<Semaphore>,
     /// Held while a part of a policy or of the balancer's settings changes, because a command replaces all parts.
     pub editing: tokio::sync::Mutex<()>,
+    /// Held while a member registers, so that the settings of an earlier answer cannot replace those of a later one.
+    pub registering: tokio::sync::Mutex<()>,
     pub node: NodeId,
     pub started: Instant,
     /// The class of each device of the configuration.
@@ -92,6 +94,7 @@ impl Services {
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             planners: Arc::new(Semaphore::new(PLANNERS_MAX)),
             editing: ().into(),
+            registering: ().into(),
             node,
             started: Instant::now(),
             inventory: watch::Sender::default(),

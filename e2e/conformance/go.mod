@@ -1,6 +1,6 @@
 module holdfast.dev/e2e/conformance
 
-go 1.26.8
+go 1.27
 
 replace k8s.io/api => k8s.io/api v0.37.1
 

@@ -4,18 +4,16 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static void stop(int signal) {
-    (void)signal;
+static void stop([[maybe_unused]] int signal) {
     _exit(0);
 }
 
-static void reap(int signal) {
-    (void)signal;
-    while (waitpid(-1, NULL, WNOHANG) > 0) {
+static void reap([[maybe_unused]] int signal) {
+    while (waitpid(-1, nullptr, WNOHANG) > 0) {
     }
 }
 
-int main(void) {
+int main() {
     signal(SIGINT, stop);
     signal(SIGTERM, stop);
     signal(SIGCHLD, reap);

@@ -11,7 +11,7 @@ RUN apt-get update \
 USER 65534:65534
 CMD ["holdfast", "--help"]
 
-FROM rust:1.95-trixie AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /holdfast
 COPY . .
 RUN cargo build --locked --profile image -p holdfast-ctl -p holdfast-console-kubernetes -p holdfast-csi-driver -p holdfast-operator -p holdfast-plugin

@@ -32,8 +32,17 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-      - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-      - run: rustup override set 1.95
+      - run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt
+      - run: rustup override set 1.100
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: e2e/offline/kubernetes/go.mod
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       # Kubernetes' own tests of CSI drivers; kind, kubectl and helm are there.
       - run: |
           source e2e/offline/versions.env

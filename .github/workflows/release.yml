@@ -22,8 +22,8 @@ jobs:
           : "${REGISTRY:?set the variable REGISTRY of the repository}"
           grep --line-regexp --fixed-strings "version: ${GITHUB_REF_NAME#v}" charts/holdfast/Chart.yaml ||
             { echo "the tag is not the version of the chart" >&2 && exit 1; }
-      - run: rustup toolchain install 1.95 --profile minimal --target aarch64-unknown-linux-gnu
-      - run: rustup override set 1.95
+      - run: rustup toolchain install 1.100 --profile minimal --target aarch64-unknown-linux-gnu
+      - run: rustup override set 1.100
       - run: |
           sudo apt-get update
           sudo apt-get install --yes mmdebstrap debian-archive-keyring gcc-aarch64-linux-gnu qemu-user-static binfmt-support

@@ -53,7 +53,7 @@ pub fn bytes(quantity: &Quantity) -> Result<u64, QuantityError> {
 
 /// Parses a decimal number. `None`: malformed. `Some(None)`: too large.
 fn scaled(number: &str, multiplier: u128, divisor: u128) -> Option<Option<u64>> {
-    let number = number.strip_prefix('+').unwrap_or(number);
+    let number = number.trim_prefix('+');
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     if (whole.is_empty() && fraction.is_empty()) || !digits(whole) || !digits(fraction) || fraction.len() > 18 {
@@ -94,6 +94,8 @@ pub fn exact(bytes: u64) -> Quantity {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -115,10 +117,10 @@ mod tests {
             assert_eq!(bytes(&Quantity(text.into())), Ok(expected), "{text}");
         }
         for text in ["", "Gi", "-1", "1.2.3", "1 Gi", "1GiB", "1e", "0x10"] {
-            assert!(matches!(bytes(&Quantity(text.into())), Err(QuantityError::Malformed { .. })), "{text}");
+            assert_matches!(bytes(&Quantity(text.into())), Err(QuantityError::Malformed { .. }), "{text}");
         }
         for text in ["16Ei", "1e30", "9223372036854775808"] {
-            assert!(matches!(bytes(&Quantity(text.into())), Err(QuantityError::TooLarge { .. })), "{text}");
+            assert_matches!(bytes(&Quantity(text.into())), Err(QuantityError::TooLarge { .. }), "{text}");
         }
     }
 

@@ -117,6 +117,8 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::csi::volume_capability::{AccessMode, BlockVolume, MountVolume};
 
@@ -149,14 +151,14 @@ mod tests {
         };
         assert_eq!(of("").unwrap(), Kind::Mount { file_system: None, options: vec![] });
         assert_eq!(of("xfs").unwrap(), Kind::Mount { file_system: Some(FileSystem::Xfs), options: vec![] });
-        assert!(matches!(of("btrfs"), Err(CapabilityError::FileSystem(_))));
+        assert_matches!(of("btrfs"), Err(CapabilityError::FileSystem(_)));
         let xfs = MountVolume { fs_type: "xfs".into(), ..MountVolume::default() };
         let shared = capability(Mode::MultiNodeMultiWriter, AccessType::Mount(xfs));
-        assert!(matches!(Access::of(Some(&shared)), Err(CapabilityError::SharedXfs)));
+        assert_matches!(Access::of(Some(&shared)), Err(CapabilityError::SharedXfs));
         let [one, readers, writers] = [Mode::SingleNodeWriter, Mode::MultiNodeReaderOnly, Mode::MultiNodeMultiWriter]
             .map(|mode| capability(mode, AccessType::Mount(MountVolume::default())));
-        assert!(matches!(Access::of_all(&[one.clone(), readers.clone()]), Err(CapabilityError::OneWriterAndReaders)));
+        assert_matches!(Access::of_all(&[one.clone(), readers.clone()]), Err(CapabilityError::OneWriterAndReaders));
         assert!(Access::of_all(&[one, readers, writers]).is_ok());
-        assert!(matches!(Access::of_all(&[]), Err(CapabilityError::Missing)));
+        assert_matches!(Access::of_all(&[]), Err(CapabilityError::Missing));
     }
 }

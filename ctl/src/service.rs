@@ -56,11 +56,7 @@ pub async fn served<T>(
 
 /// Makes [`served`] wait for something else than an answer.
 pub fn wait_unless(is_there: bool, what: &str) -> Result<(), CallError> {
-    is_there.then_some(()).ok_or_else(|| CallError::Refused {
-        code: Code::Unavailable,
-        reason: None,
-        message: what.into(),
-    })
+    is_there.ok_or_else(|| CallError::Refused { code: Code::Unavailable, reason: None, message: what.into() })
 }
 
 /// The port of the volume with this name, which may exist already.

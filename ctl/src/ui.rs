@@ -46,7 +46,7 @@ pub fn run(cluster: ClusterOptions, options: Ui) -> Result<()> {
         let _page = if options.no_open { None } else { open_browser(&address) };
         let platform = Arc::new(Standalone::new(cluster, options.backups, secret));
         tokio::select! {
-            never = holdfast_console_server::serve(listener, platform) => match never {},
+            never = holdfast_console_server::serve(listener, platform) => never,
             () = termination => Ok(()),
         }
     })

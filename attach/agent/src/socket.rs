@@ -76,6 +76,7 @@ pub(crate) fn with_owner_only_umask<T>(make: impl FnOnce() -> T) -> T {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -88,7 +89,7 @@ mod tests {
         assert!(path.exists(), "a dropped listener of std leaves its file");
         let live = ServerSocket::bind(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(matches!(ServerSocket::bind(&path), Err(SocketError::InUse(_))));
+        assert_matches!(ServerSocket::bind(&path), Err(SocketError::InUse(_)));
         drop(live);
         assert!(!path.exists());
     }
@@ -98,7 +99,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("precious");
         fs::write(&path, "data").unwrap();
-        assert!(matches!(ServerSocket::bind(&path), Err(SocketError::NotASocket(_))));
+        assert_matches!(ServerSocket::bind(&path), Err(SocketError::NotASocket(_)));
         assert_eq!(fs::read(&path).unwrap(), b"data");
     }
 }

@@ -55,8 +55,8 @@ impl Unanswered {
         let file = File::from(rustix::fs::memfd_create("holdfast-requests", MemfdFlags::CLOEXEC)?);
         file.set_len(FILE_BYTES as u64)?;
         let mut unanswered = Unanswered::map(file)?;
-        for (field, value) in unanswered.memory[..HEADER_BYTES].chunks_exact_mut(8).zip(HEADER) {
-            field.copy_from_slice(&value.to_le_bytes());
+        for (field, value) in unanswered.memory[..HEADER_BYTES].as_chunks_mut().0.iter_mut().zip(HEADER) {
+            *field = value.to_le_bytes();
         }
         unanswered.free = (0..SLOTS).collect();
         Ok(unanswered)
@@ -70,8 +70,8 @@ impl Unanswered {
             return Err(invalid("the memory file with its requests has an unknown length"));
         }
         let mut unanswered = Unanswered::map(file)?;
-        let fields = unanswered.memory[..HEADER_BYTES].chunks_exact(8);
-        if fields.zip(HEADER).any(|(field, value)| field != value.to_le_bytes()) {
+        let (fields, _) = unanswered.memory[..HEADER_BYTES].as_chunks::<8>();
+        if fields.iter().zip(HEADER).any(|(field, value)| *field != value.to_le_bytes()) {
             return Err(invalid("the memory file with its requests has an unknown format"));
         }
         let mut requests = BTreeMap::new();

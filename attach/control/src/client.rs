@@ -86,6 +86,8 @@ pub fn parse_answer<T: DeserializeOwned>(line: &str) -> Result<T, CallError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::status::AgentStatus;
 
@@ -93,7 +95,7 @@ mod tests {
     fn answers_are_parsed_and_errors_keep_their_code() {
         assert!(parse_answer::<()>(r#"{"version":1,"result":null}"#).is_ok());
         let refused = parse_answer::<()>(r#"{"version":1,"error":{"code":"in-use","message":"/dev/loop1 is in use"}}"#);
-        assert!(matches!(refused, Err(CallError::Refused { code: Code::InUse, .. })));
+        assert_matches!(refused, Err(CallError::Refused { code: Code::InUse, .. }));
         assert_eq!(Code::InUse.to_string(), "in-use");
         assert!(
             parse_answer::<AgentStatus>(r#"{"version":1,"result":{"holder":"n","volumes":[]}}"#)
@@ -102,7 +104,7 @@ mod tests {
                 .is_empty()
         );
         for line in ["", "{", r#"{"version":1,"result":{}}"#] {
-            assert!(matches!(parse_answer::<AgentStatus>(line), Err(CallError::Garbled(_))), "{line}");
+            assert_matches!(parse_answer::<AgentStatus>(line), Err(CallError::Garbled(_)), "{line}");
         }
     }
 }

@@ -98,7 +98,7 @@ fn text(file: &mut File) -> String {
     let mut bytes = Vec::new();
     // Errors are ignored, because the text is only for error messages.
     let _ = file.rewind().and_then(|()| file.take(STDOUT_BYTES_MAX).read_to_end(&mut bytes));
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 fn tail(file: &mut File) -> String {

@@ -175,6 +175,7 @@ fn places(size: u64) -> impl Iterator<Item = u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::PathBuf;
 
     use super::*;
@@ -249,7 +250,7 @@ mod tests {
         assert_eq!(signature(FOUND, "DEVNAME=/dev/x\nPTTYPE=gpt\n"), foreign("a partition table (gpt)"));
         let both = "DEVNAME=/dev/x\nTYPE=ext4\nPTTYPE=dos\n";
         assert_eq!(signature(FOUND, both), foreign("ext4 and a partition table (dos)"));
-        assert!(matches!(signature(AMBIVALENT, ""), Some(Content::Foreign(_))));
+        assert_matches!(signature(AMBIVALENT, ""), Some(Content::Foreign(_)));
     }
 
     #[test]
@@ -288,8 +289,8 @@ mod tests {
     #[test]
     fn an_unreadable_device_is_not_treated_as_empty_needs_mkfs() {
         let missing = PathBuf::from("/no/such/device");
-        assert!(matches!(Content::of(&missing), Err(FileSystemError::Io { .. })));
-        assert!(matches!(Content::of(Path::new("/")), Err(FileSystemError::Io { .. })));
+        assert_matches!(Content::of(&missing), Err(FileSystemError::Io { .. }));
+        assert_matches!(Content::of(Path::new("/")), Err(FileSystemError::Io { .. }));
     }
 
     #[test]

@@ -154,6 +154,8 @@ fn change_error(device: &Path) -> impl Fn(io::Error) -> FileSystemError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tempfile::NamedTempFile;
 
     use super::*;
@@ -188,7 +190,7 @@ mod tests {
         let before = std::fs::read(image.path()).unwrap();
         assert!(Superblock::of(image.path()).unwrap().needs_check());
         let error = check_and_grow(image.path()).unwrap_err();
-        assert!(matches!(error, FileSystemError::Damaged { .. }), "{error}");
+        assert_matches!(error, FileSystemError::Damaged { .. }, "{error}");
         assert!(std::fs::read(image.path()).unwrap() == before);
         assert!(repair(image.path()).unwrap().contains("Resize inode not valid"));
         assert!(!Superblock::of(image.path()).unwrap().needs_check());

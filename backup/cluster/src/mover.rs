@@ -62,7 +62,7 @@ async fn serve(address: SocketAddr, worker: Arc<Worker>) -> Result<()> {
     let server = tonic::transport::Server::builder().add_service(MoverServer::from_arc(Arc::clone(&service)));
     tokio::select! {
         served = server.serve_with_incoming(channel::incoming_of_admins(listener, tls)) => served.context("serve"),
-        never = service.stop_forgotten_jobs() => match never {},
+        never = service.stop_forgotten_jobs() => never,
         () = terminated => Ok(()),
     }
 }

@@ -59,8 +59,10 @@ impl Location {
         if options.lock.is_some() && !matches!(self, Location::Bucket { service: Service::S3, .. }) {
             return Err(invalid("objects can be locked only in S3".into()));
         }
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange; CONTRIBUTING.md says why it is used")]
+        let provider = rustls::crypto::ring::default_provider();
         // It is installed already if another store was opened before.
-        _ = rustls::crypto::ring::default_provider().install_default();
+        _ = provider.install_default();
         let objects: Result<Arc<dyn ObjectStore>, String> = match self {
             Location::Directory(path) if !path.is_dir() => return Err(Error::NoStore { location: self.to_string() }),
             Location::Directory(path) => {

@@ -84,6 +84,8 @@ impl Keyring {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use holdfast_encryption_cipher::UserKey;
     use holdfast_testkit_servers::kms::Plugin;
 
@@ -101,7 +103,7 @@ mod tests {
         assert_eq!((both.unwrap(&wrapped).unwrap(), both.wrap(&key).unwrap().key_id), (key.clone(), new.name()));
         let missing = keys(&[("key", &new)]).unwrap(&wrapped).unwrap_err().to_string();
         assert!(missing.contains(&old.name()) && missing.contains(&new.name()), "{missing}");
-        assert!(matches!(keys(&[("before", &old)]).wrap(&key), Err(KeyError::NoCurrentKey)));
+        assert_matches!(keys(&[("before", &old)]).wrap(&key), Err(KeyError::NoCurrentKey));
     }
 
     #[test]

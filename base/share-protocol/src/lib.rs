@@ -33,7 +33,7 @@ pub const FRAME_KIND: u16 = 0x0400;
 pub struct DecodeError(String);
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, Vec::new()).expect("a vector takes any number of bytes")
+    postcard::to_vec(value).expect("a vector takes any number of bytes")
 }
 
 /// Bytes after the value are ignored.

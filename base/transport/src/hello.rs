@@ -148,6 +148,8 @@ pub(crate) fn close_code(meta: &[u8]) -> Result<u16, FrameError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -215,13 +217,13 @@ mod tests {
         let other = Bearer { holder: Some("worker-02".into()), ..agent.bearer.clone() };
         assert_eq!(anyone.judge(&ours, &agent, Some(Ok(agent.bearer.clone()))), Ok(3));
         let judged = anyone.judge(&ours, &agent, Some(Ok(other)));
-        assert!(matches!(judged, Err(CloseReason::FalseIdentity { .. })), "another host's certificate: {judged:?}");
+        assert_matches!(judged, Err(CloseReason::FalseIdentity { .. }), "another host's certificate: {judged:?}");
         let foreign = Hello { cluster: ClusterId::from_bytes([1; 16]), ..theirs.clone() };
-        assert!(matches!(anyone.judge(&ours, &foreign, None), Err(CloseReason::WrongCluster { .. })));
+        assert_matches!(anyone.judge(&ours, &foreign, None), Err(CloseReason::WrongCluster { .. }));
         let unaware = Hello { cluster: None, ..theirs.clone() };
         assert_eq!(anyone.judge(&ours, &unaware, None), Ok(3));
         let newer = Hello { versions: Versions { min: 4, max: 4 }, ..theirs };
-        assert!(matches!(anyone.judge(&ours, &newer, None), Err(CloseReason::NoCommonVersion { .. })));
+        assert_matches!(anyone.judge(&ours, &newer, None), Err(CloseReason::NoCommonVersion { .. }));
     }
 
     proptest! {

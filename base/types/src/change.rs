@@ -4,10 +4,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 /// The checksums of consecutive blocks. Those of a write of up to 16 KiB need no allocation.
-pub type Checksums = SmallVec<[u32; 4]>;
+pub type Checksums = SmallVec<u32, 4>;
 
 /// The changes of one entry. Only a range of zeroes that begins or ends within a block has more than one.
-pub type Mutations = SmallVec<[Mutation; 1]>;
+pub type Mutations = SmallVec<Mutation, 1>;
 
 /// A change of a volume's physical blocks, which are numbered from its start.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -40,7 +40,7 @@ async fn run(settings: Settings) -> anyhow::Result<()> {
     let platform = Kubernetes::start(config, settings.cluster).context("create the Kubernetes client")?;
     tracing::info!(%address, "serving the console");
     tokio::select! {
-        never = holdfast_console_server::serve(listener, Arc::new(platform)) => match never {},
+        never = holdfast_console_server::serve(listener, Arc::new(platform)) => never,
         () = termination => Ok(()),
     }
 }

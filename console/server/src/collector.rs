@@ -5,7 +5,6 @@
 //! answer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -75,7 +74,7 @@ struct Collector {
     changed_volumes: Mutex<BTreeSet<String>>,
 }
 
-pub async fn run(console: Arc<Console>) -> Infallible {
+pub async fn run(console: Arc<Console>) -> ! {
     let [nodes_changed, all_changed, some_changed] = Default::default();
     let it =
         Arc::new(Collector { console, nodes_changed, all_changed, some_changed, changed_volumes: Mutex::default() });
@@ -94,7 +93,7 @@ pub async fn run(console: Arc<Console>) -> Infallible {
 }
 
 impl Collector {
-    async fn repeat<F: Future<Output = ()>>(&self, pace: Pace, hint: &Notify, read: impl Fn() -> F) -> Infallible {
+    async fn repeat<F: Future<Output = ()>>(&self, pace: Pace, hint: &Notify, read: impl Fn() -> F) -> ! {
         loop {
             let began = Instant::now();
             read().await;
@@ -115,7 +114,7 @@ impl Collector {
         }
     }
 
-    async fn connect(&self) -> Infallible {
+    async fn connect(&self) -> ! {
         loop {
             let connected = timeout(PLATFORM_WITHIN, self.console.platform.connect()).await;
             match connected.unwrap_or_else(|_| Err("the credentials of the cluster could not be read in time".into())) {
@@ -256,7 +255,7 @@ impl Collector {
     }
 
     /// Keeps one watch for each node.
-    async fn watch_nodes(self: &Arc<Self>) -> Infallible {
+    async fn watch_nodes(self: &Arc<Self>) -> ! {
         let (mut tasks, mut watches) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
         let mut changes = self.console.state.subscribe();
         loop {
@@ -288,7 +287,7 @@ impl Collector {
                 let no_hint = Notify::new();
                 tokio::select! {
                     () = changes => {}
-                    never = self.repeat(SPACE, &no_hint, || self.read_space(&address, node.clone())) => match never {},
+                    never = self.repeat(SPACE, &no_hint, || self.read_space(&address, node.clone())) => never,
                 }
                 // The node may have ended.
                 self.nodes_changed.notify_one();

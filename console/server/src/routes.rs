@@ -75,9 +75,7 @@ impl FromRequestParts<Arc<Console>> for Visit {
         let query = Query::parse(parts.uri.query().unwrap_or_default().as_bytes()).with("secret", "");
         let path = parts.uri.path().to_owned();
         let viewer = console.viewer(session).await.map_err(|denial| match denial {
-            Denial::Unknown(why) => {
-                login::page(console, &query.address(&path), Some(&*why).filter(|_| !session.is_empty()))
-            }
+            Denial::Unknown(why) => login::page(console, &query.address(&path), (!session.is_empty()).then_some(&*why)),
             Denial::Unchecked(why) => {
                 let page = layout::message("Your rights cannot be checked", &why);
                 respond(StatusCode::SERVICE_UNAVAILABLE, &page, &Frame { is_live: true, ..Frame::default() })

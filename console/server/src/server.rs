@@ -1,6 +1,5 @@
 //! [`serve`]: accepts connections, and passes their requests through the guard to the routes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Serves the console for the life of the process. Without Kubernetes, `listener` has to be on loopback.
-pub async fn serve(listener: TcpListener, platform: Arc<dyn Platform>) -> Infallible {
+pub async fn serve(listener: TcpListener, platform: Arc<dyn Platform>) -> ! {
     let console = Arc::new(Console::new(platform));
     tokio::select! {
         never = collector::run(Arc::clone(&console)) => never,
@@ -40,7 +39,7 @@ pub async fn serve(listener: TcpListener, platform: Arc<dyn Platform>) -> Infall
     }
 }
 
-async fn accept(listener: TcpListener, console: Arc<Console>) -> Infallible {
+async fn accept(listener: TcpListener, console: Arc<Console>) -> ! {
     let (router, mut places) = (routes::router(Arc::clone(&console)), Places::new(CONNECTIONS_MAX));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -60,7 +59,7 @@ async fn accept(listener: TcpListener, console: Arc<Console>) -> Infallible {
     }
 }
 
-async fn answer(console: Arc<Console>, router: Router, request: Request<Incoming>) -> Result<Response, Infallible> {
+async fn answer(console: Arc<Console>, router: Router, request: Request<Incoming>) -> Result<Response, !> {
     let is_local = !console.platform.is_kubernetes();
     let mut response = match guard::check(request.method(), request.headers(), is_local) {
         Ok(()) => route(&console, router, request.map(Body::new)).await?,
@@ -71,7 +70,7 @@ async fn answer(console: Arc<Console>, router: Router, request: Request<Incoming
 }
 
 /// Without Kubernetes, any address may have the secret, which is then exchanged for the cookie.
-async fn route(console: &Console, router: Router, mut request: Request<Body>) -> Result<Response, Infallible> {
+async fn route(console: &Console, router: Router, mut request: Request<Body>) -> Result<Response, !> {
     let query = Query::parse(request.uri().query().unwrap_or_default().as_bytes());
     let new_session = match query.raw("secret").filter(|_| !console.platform.is_kubernetes()) {
         Some(secret) => console.platform.log_in(secret).await.ok(),

@@ -46,7 +46,7 @@ pub fn rate(text: &str) -> Result<u64, String> {
 
 fn rate_of(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<u64, String> {
     let text = text.trim();
-    match text.strip_suffix("/s").unwrap_or(text).trim_end() {
+    match text.trim_suffix("/s").trim_end() {
         text if text.eq_ignore_ascii_case("none") => Ok(0),
         text => parse(text).and_then(|limit| match limit {
             0 => Err("a limit of 0 would block all requests; use none to remove the limit".to_owned()),

@@ -20,7 +20,7 @@ pub fn keys(text: &str) -> Vec<Key> {
         if content.is_empty() {
             comment.clear();
         } else if let Some(text) = content.strip_prefix('#') {
-            comment.push(text.strip_prefix(' ').unwrap_or(text).to_owned());
+            comment.push(text.trim_prefix(' ').to_owned());
         } else {
             let entry = content.strip_prefix("- ");
             if let Some(entry) = entry {

@@ -142,6 +142,8 @@ fn is_final(code: Code) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use holdfast_crds::{LastError, VolumeSpec, VolumeStatus};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
     use k8s_openapi::jiff::Timestamp;
@@ -184,12 +186,12 @@ mod tests {
     #[test]
     fn a_volume_is_done_once_it_has_its_size() {
         assert_eq!(of(&volume(made(1 << 30))), Outcome::Done { bytes: 1 << 30 });
-        assert!(matches!(of(&volume(made(1 << 29))), Outcome::Waiting(_)), "it is still growing");
+        assert_matches!(of(&volume(made(1 << 29))), Outcome::Waiting(_), "it is still growing");
         let creating = VolumeStatus { state: Some("Creating".into()), ..made(1 << 30) };
-        assert!(matches!(of(&volume(creating)), Outcome::Waiting(_)));
+        assert_matches!(of(&volume(creating)), Outcome::Waiting(_));
         let mut unseen = volume(VolumeStatus::default());
         unseen.status = None;
-        assert!(matches!(of(&unseen), Outcome::Waiting(_)));
+        assert_matches!(of(&unseen), Outcome::Waiting(_));
     }
 
     #[test]
@@ -213,10 +215,10 @@ mod tests {
             Outcome::Done { bytes: 1 << 30 },
             "the others are still being created"
         );
-        assert!(matches!(of_replicas(&with("3/3"), 2), Outcome::Waiting(_)));
+        assert_matches!(of_replicas(&with("3/3"), 2), Outcome::Waiting(_));
         let refused =
             VolumeStatus { last_error: error("NowhereToGo"), ready_replicas: Some("1/1".into()), ..made(1 << 30) };
-        assert!(matches!(of_replicas(&volume(refused), 3), Outcome::Refused { code: Code::FailedPrecondition, .. }));
+        assert_matches!(of_replicas(&volume(refused), 3), Outcome::Refused { code: Code::FailedPrecondition, .. });
     }
 
     #[test]
@@ -224,7 +226,7 @@ mod tests {
         let limits = |iops| Qos { max_read_iops: Some(iops), ..Qos::default() };
         let limited = volume(VolumeStatus { qos: Some(limits(100)), ..made(1 << 30) });
         assert_eq!(of_limits(&limited, &limits(100)), Outcome::Done { bytes: 1 << 30 });
-        assert!(matches!(of_limits(&limited, &limits(200)), Outcome::Waiting(_)));
+        assert_matches!(of_limits(&limited, &limits(200)), Outcome::Waiting(_));
         assert_eq!(of_limits(&volume(made(1 << 30)), &Qos::default()), Outcome::Done { bytes: 1 << 30 }, "none");
     }
 

@@ -48,6 +48,8 @@ pub fn of<T>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -59,6 +61,6 @@ mod tests {
         assert_eq!((rest.join(""), end.as_str()), ("d".to_owned(), ""));
         assert_eq!(of(all(), String::clone, 0, "").unwrap().0.len(), 4);
         assert_eq!(of(all(), String::clone, -1, "").err(), Some(PageError::Negative));
-        assert!(matches!(of(all(), String::clone, 0, "invalid-token"), Err(PageError::Token(_))));
+        assert_matches!(of(all(), String::clone, 0, "invalid-token"), Err(PageError::Token(_)));
     }
 }

@@ -4,7 +4,6 @@
 //! volume is complete, already reserved for the claim, so no pod ever sees a part of the data.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +63,7 @@ pub async fn keep(inner: Arc<Inner>) {
     tokio::join!(controller.for_each(|_| async {}), clean);
 }
 
-async fn reconcile(claim: Arc<Claim>, restores: Arc<Restores>) -> Result<Action, Infallible> {
+async fn reconcile(claim: Arc<Claim>, restores: Arc<Restores>) -> Result<Action, !> {
     let uid = claim.uid().unwrap_or_default();
     let result = match backup_of(&claim) {
         Some(backup) => restores.restore(&claim, backup).await,

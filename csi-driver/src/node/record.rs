@@ -123,6 +123,8 @@ impl Records {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -139,7 +141,7 @@ mod tests {
         assert!(record.knows(Path::new("/target")) && record.knows(Path::new("/staging")));
         assert!(!record.knows(Path::new("/")));
         fs::write(directory.path().join("volumes/pvc-2.json"), "{}").unwrap();
-        assert!(matches!(records.load("pvc-2"), Err(RecordError::Malformed { .. })));
+        assert_matches!(records.load("pvc-2"), Err(RecordError::Malformed { .. }));
         records.remove("pvc-1").unwrap();
         records.remove("pvc-1").unwrap();
         assert_eq!(records.load("pvc-1").unwrap(), None);

@@ -41,8 +41,7 @@ struct World {
 }
 
 fn holdfast() -> PathBuf {
-    let own = std::env::current_exe().unwrap();
-    let path = own.parent().and_then(Path::parent).unwrap().join("holdfast");
+    let path = Path::new(env!("CARGO_BIN_EXE_holdfast-csi")).with_file_name("holdfast");
     assert!(path.is_file(), "{} is missing: cargo build -p holdfast-ctl", path.display());
     path
 }

@@ -106,6 +106,6 @@ fn empty_if(word: &'static str) -> impl Fn(&str) -> Result<String, String> + Clo
 
 fn move_rate(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    let bytes = holdfast_views::quantity::size(text.strip_suffix("/s").unwrap_or(text))?;
+    let bytes = holdfast_views::quantity::size(text.trim_suffix("/s"))?;
     if bytes < 1 << 20 { Err("write a rate of at least 1Mi; the mode off stops all moves".into()) } else { Ok(bytes) }
 }

@@ -18,7 +18,7 @@ pub fn refusal(
         let value = value.to_string_lossy();
         if UserKey::is_in(&value) {
             Some(format!("{name} is a key itself; give the path of a file with the key, or the name that ends the key"))
-        } else if has_password(value.strip_prefix("--store=").unwrap_or(&value)) {
+        } else if has_password(value.trim_prefix("--store=")) {
             Some(format!(
                 "{name} is an address with a password; credentials belong in variables such as AWS_SECRET_ACCESS_KEY"
             ))

@@ -82,7 +82,7 @@ pub async fn presign(
     seconds: u32,
     endpoint: Option<String>,
 ) -> Result<String> {
-    let object = object.strip_prefix("s3://").unwrap_or(object);
+    let object = object.trim_prefix("s3://");
     let is_object = object.split_once('/').is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty());
     ensure!(is_object, "{object:?} is not BUCKET/KEY");
     let (key, own_endpoint) = (get(store, key).await?, store.status().await?.urls.into_iter().next());
@@ -93,7 +93,7 @@ pub async fn presign(
         "--endpoint: a URL without a path is expected, such as https://s3.example.com"
     );
     // Clients leave the usual port out of the header.
-    let host = host.strip_suffix(if scheme == "http" { ":80" } else { ":443" }).unwrap_or(host);
+    let host = host.trim_suffix(if scheme == "http" { ":80" } else { ":443" });
     let (path, now) = (format!("/{}", percent_encode(object)), SystemTime::UNIX_EPOCH.elapsed()?.as_millis() as u64);
     let head = Head { method, path: &path, query: &[], headers: vec![("host", host.as_bytes())] };
     Ok(format!("{scheme}://{host}{path}?{}", Claim::presign(&head, (&key.id, &key.secret), now, seconds)))

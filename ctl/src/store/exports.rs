@@ -76,7 +76,7 @@ impl Credentials {
         let text = fs::read_to_string(first_exports_path(dir, kind)).ok()?;
         let value = |variable: &str| {
             let prefix = format!("export {variable}='");
-            text.lines().find_map(|line| Some(line.strip_prefix(&prefix)?.strip_suffix('\'')?.to_owned()))
+            text.lines().find_map(|line| Some(line.strip_circumfix(&prefix, '\'')?.to_owned()))
         };
         Some(Credentials { id: value(KEY_ID)?, secret: value(SECRET)? })
     }

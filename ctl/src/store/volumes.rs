@@ -142,7 +142,7 @@ impl<S: StoreStatus> Store<'_, S> {
     async fn sources_in_snapshot(&self, text: &str) -> Result<Vec<Source>> {
         let (origin, name) = text.split_once('@').context("--from-snapshot: STORE@SNAPSHOT is expected")?;
         let prefix = format!("{}/", S::KIND.command());
-        let origin = origin.strip_prefix(&prefix).unwrap_or(origin);
+        let origin = origin.trim_prefix(&prefix);
         let named = Named::service(self.cluster, S::KIND, origin).await?;
         named.ensure_led()?;
         let mut sources = Vec::new();

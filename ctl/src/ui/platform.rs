@@ -45,7 +45,7 @@ impl Standalone {
     fn check(&self, secret: &str) -> Result<(), Denial> {
         // The comparison of two such hashes takes the same time wherever they differ.
         let is_right = blake3::hash(secret.as_bytes()) == blake3::hash(self.secret.as_bytes());
-        is_right.then_some(()).ok_or_else(|| Denial::Unknown("this is not the secret of this console".to_owned()))
+        is_right.ok_or_else(|| Denial::Unknown("this is not the secret of this console".to_owned()))
     }
 
     async fn refresh_backups(&self) {

@@ -63,7 +63,7 @@ fn cast() -> Cast {
     let placed: Vec<Value> = disks(&cluster).iter().map(|disk| disk["placedBytes"].clone()).collect();
     assert_eq!(placed, [128 << 20, 128 << 20]);
     let file = holdfast().args(["disk", "describe"]).arg(cluster.dir().join(NODE).join("disk-1")).output();
-    let refusal = String::from_utf8_lossy(&file.expect("holdfast runs").stderr).into_owned();
+    let refusal = String::from_utf8_lossy_owned(file.expect("holdfast runs").stderr);
     assert!(refusal.contains("in use by another process"), "{refusal}");
     let known = fs::read(cluster.dir().join(NODE).join("disks.json")).expect("the node has recorded its disks");
     let known: Value = serde_json::from_slice(&known).expect("JSON");

@@ -265,8 +265,8 @@ fn an_agent_is_ready_only_while_a_keeper_answers() {
         let running = start();
         answers(&agent, "/readyz", "200 OK");
         answers(&keeper, "/readyz", "200 OK");
-        answers(&keeper, "/metrics", "holdfast_keeper_devices{} 0");
+        answers(&keeper, "/metrics", "holdfast_keeper_devices 0");
         drop(running);
     }
-    answers(&agent, "/metrics", "holdfast_agent_has_keeper{} 0");
+    answers(&agent, "/metrics", "holdfast_agent_has_keeper 0");
 }

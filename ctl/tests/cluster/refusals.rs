@@ -1,5 +1,6 @@
 //! Invalid commands fail with an exit code and a message that says what to do, and change nothing.
 
+use std::assert_matches;
 use std::fs::{self, OpenOptions};
 use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
@@ -17,7 +18,7 @@ pub fn refused(output: &Output, expected: &str) {
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "the command succeeded");
     // 101 would be a panic, and a process killed by a signal has no exit code.
-    assert!(matches!(output.status.code(), Some(1 | 2)), "the command crashed: {} {printed}", output.status);
+    assert_matches!(output.status.code(), Some(1 | 2), "the command crashed: {} {printed}", output.status);
     assert!(printed.contains(expected), "{expected:?} is not in {printed:?}");
 }
 

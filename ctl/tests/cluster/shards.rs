@@ -68,7 +68,7 @@ fn a_shard_that_fills_up_is_named_with_its_volumes() {
     }
     let disk = cluster.volume("large")["replicas"][0]["disk"].as_str().expect("text").to_owned();
     let explanation = wait_for("the shard is reported", || {
-        let printed = String::from_utf8_lossy(&cluster.run(&["explain", "cluster"]).stdout).into_owned();
+        let printed = String::from_utf8_lossy_owned(cluster.run(&["explain", "cluster"]).stdout);
         printed.contains("% full").then_some(printed)
     });
     assert!(explanation.contains(&format!("disk {disk:.8} of {NODE} is ")), "{explanation}");

@@ -8,6 +8,7 @@ mod races;
 mod take_over;
 mod upkeep;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -150,7 +151,7 @@ fn a_host_sees_what_another_has_closed_or_unlocked_needs_root_needs_fuse() {
     for count in 0..40u8 {
         let (file, other, mut byte) = (&files[usize::from(count % 2)], &files[usize::from(1 - count % 2)], [0]);
         file.lock().unwrap();
-        assert!(matches!(other.try_lock_shared(), Err(TryLockError::WouldBlock)));
+        assert_matches!(other.try_lock_shared(), Err(TryLockError::WouldBlock));
         file.read_at(&mut byte, 0).unwrap();
         assert_eq!(byte, [count]);
         file.write_all_at(&[count + 1], 0).unwrap();
@@ -232,8 +233,7 @@ fn no_line_is_torn_or_doubled_while_servers_and_agents_are_killed_needs_root_nee
         let killer = scope.spawn(|| {
             for round in 0..8 {
                 let before = rounds.load(Ordering::Relaxed);
-                let goes_on =
-                    || (rounds.load(Ordering::Relaxed) > before + 40).then_some(()).ok_or(anyhow::anyhow!("not yet"));
+                let goes_on = || (rounds.load(Ordering::Relaxed) > before + 40).ok_or(anyhow::anyhow!("not yet"));
                 wait_for("the work goes on", goes_on).unwrap();
                 if round % 3 != 0 {
                     share.kill("agent", "--holder", AGENTS[round % 2]);

@@ -14,10 +14,10 @@ pub async fn run(cases: &Cases<'_>) {
 async fn in_browser(environment: &Environment<'_>) -> Result<()> {
     let run = environment.run;
     let directory =
-        run.browser_tests.as_ref().context("this lane needs Chromium, Node.js and npm, and --browser-tests")?;
+        run.browser_tests.as_ref().context("this lane needs Chromium, Node.js 26 and npm, and --browser-tests")?;
     environment.helm(&run.chart, &run.image, &["--set", "console.enabled=true"]).await?;
     let plugin = environment.holdfast(&["kubectl-plugin"]).await?;
-    let tests = directory.join("built/kubernetes.test.js").display().to_string();
+    let tests = directory.join("kubernetes.test.ts").display().to_string();
     let script = r#"PLUGIN=$0 exec node --test-reporter=spec "$1""#;
     print!("{}", command("sh", &["-c", script, &plugin, &tests], ROLLOUT_TIMEOUT).await?);
     Ok(())

@@ -162,6 +162,8 @@ fn hosts(observed: &Observed, templates: &BTreeMap<String, String>) -> Step {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::cluster::bootstrap::Record;
     use crate::cluster::observed::{Catalogue, Claim};
@@ -239,7 +241,7 @@ mod tests {
             disks(&world.cluster, &world.observed)
         };
         assert_eq!(with_replica_lost_on(1), replace("main-main-1"), "the replica may need the new disk");
-        assert!(matches!(with_replica_lost_on(2), Step::Wait { why } if why.contains("no quorum")));
+        assert_matches!(with_replica_lost_on(2), Step::Wait { why } if why.contains("no quorum"));
     }
 
     #[test]
@@ -264,7 +266,7 @@ mod tests {
     fn the_next_waits_until_the_one_before_is_connected() {
         let mut world = world(["old", "new", "old"]);
         world.catalogue().nodes[1].connected = false;
-        assert!(matches!(world.members(), Step::Wait { .. }));
+        assert_matches!(world.members(), Step::Wait { .. });
         world.observed.pods.get_mut("main-main-2").unwrap().ready = false;
         assert_eq!(world.members(), replace("main-main-2"), "a pod that is down comes first");
     }
@@ -274,7 +276,7 @@ mod tests {
         let mut world = world(["old", "old", "new"]);
         world.observed.catalogue = None;
         world.observed.record = None;
-        assert!(matches!(world.members(), Step::Wait { .. }));
+        assert_matches!(world.members(), Step::Wait { .. });
         world.observed.pods.get_mut("main-main-1").unwrap().ready = false;
         assert_eq!(world.members(), replace("main-main-1"), "the new template may repair it");
     }
@@ -300,9 +302,9 @@ mod tests {
         let mut world = world(["old", "old", "old"]);
         let leaving = Claim { leaving: true, ..Claim::default() };
         world.observed.claims = (0..3).map(|i| (format!("disk-main-main-{i}"), leaving.clone())).collect();
-        assert!(matches!(world.members(), Step::Wait { .. }), "its disk would be deleted with it");
+        assert_matches!(world.members(), Step::Wait { .. }, "its disk would be deleted with it");
         world.observed.pods.get_mut("main-main-1").unwrap().ready = false;
-        assert!(matches!(world.members(), Step::Wait { .. }), "whether it is up or not");
+        assert_matches!(world.members(), Step::Wait { .. }, "whether it is up or not");
         world.observed.claims.remove("disk-main-main-2");
         world.observed.pods.get_mut("main-main-1").unwrap().ready = true;
         assert_eq!(world.members(), replace("main-main-2"), "others are replaced");
@@ -330,20 +332,20 @@ mod tests {
         ];
         assert_eq!(world.hosts(), Step::Detach { pod: "agent-w1".into() });
         world.observed.others[0].0 = LEAVING_AGENT.into();
-        assert!(matches!(world.hosts(), Step::Wait { .. }), "there is no successor yet");
+        assert_matches!(world.hosts(), Step::Wait { .. }, "there is no successor yet");
         world.observed.others.push(other("agent", "w1", "new"));
         world.observed.others[5].2 = Pod { ready: false, running: false, ..pod("new", "w1") };
-        assert!(matches!(world.hosts(), Step::Wait { .. }), "the successor does not run yet");
+        assert_matches!(world.hosts(), Step::Wait { .. }, "the successor does not run yet");
         world.observed.others[5].2.running = true;
         world.observed.others[1].2 = Pod { ready: false, ..pod("new", "w1") };
-        assert!(matches!(world.hosts(), Step::Wait { .. }), "the keeper does not have the devices");
+        assert_matches!(world.hosts(), Step::Wait { .. }, "the keeper does not have the devices");
         world.observed.others[1].2 = pod("old", "w1");
         assert_eq!(world.hosts(), replace("agent-w1"));
         world.observed.others.swap_remove(0);
         assert_eq!(world.observed.others[0].1, "agent-w1");
-        assert!(matches!(world.hosts(), Step::Wait { .. }), "the successor is not ready");
+        assert_matches!(world.hosts(), Step::Wait { .. }, "the successor is not ready");
         world.observed.others[0].2.terminating = true;
-        assert!(matches!(world.hosts(), Step::Wait { .. }), "the successor is terminating");
+        assert_matches!(world.hosts(), Step::Wait { .. }, "the successor is terminating");
         world.observed.others[0].2.terminating = false;
         world.observed.others[0].2.ready = true;
         assert_eq!(world.hosts(), replace("keeper-w1"));
@@ -362,12 +364,9 @@ mod tests {
             world.hosts()
         };
         assert_eq!(both(unready(true), unready(false)), replace("keeper-w1"));
-        assert!(
-            matches!(both(unready(true), unready(true)), Step::Wait { .. }),
-            "only one of them may have the devices"
-        );
+        assert_matches!(both(unready(true), unready(true)), Step::Wait { .. }, "only one of them may have the devices");
         let keeper = Pod { ready: false, running: false, ..pod("new", "w1") };
-        assert!(matches!(both(unready(true), keeper), Step::Wait { .. }), "the new keeper is starting");
+        assert_matches!(both(unready(true), keeper), Step::Wait { .. }, "the new keeper is starting");
         assert_eq!(both(unready(false), unready(true)), replace("agent-w1"), "the keeper has the devices");
         assert_eq!(both(unready(true), pod("old", "w1")), replace("agent-w1"), "the new template may repair it");
     }
@@ -380,7 +379,7 @@ mod tests {
             let pod = Pod { ready: node == "w1", terminating: node == "w0", ..pod("old", node) };
             observed.others.push((component.into(), format!("{component}-{node}"), pod));
         }
-        assert!(matches!(hosts(&observed, &templates), Step::Wait { .. }));
+        assert_matches!(hosts(&observed, &templates), Step::Wait { .. });
         observed.unready_nodes.insert("w0".into());
         assert_eq!(hosts(&observed, &templates), Step::Detach { pod: "agent-w1".into() });
     }

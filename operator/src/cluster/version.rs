@@ -27,7 +27,7 @@ impl fmt::Display for Version {
 
 impl Version {
     fn parse(text: &str) -> Option<Version> {
-        let mut numbers = text.strip_prefix('v').unwrap_or(text).splitn(3, '.');
+        let mut numbers = text.trim_prefix('v').splitn(3, '.');
         let version = Version(numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
         // `1.2` may be any tag; a version has three numbers.
         numbers.next().filter(|patch| patch.starts_with(|first: char| first.is_ascii_digit())).map(|_| version)

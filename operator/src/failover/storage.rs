@@ -223,6 +223,8 @@ fn judge(kube_node: &str, volume_ids: &[String], nodes: &[(String, String)], ans
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn replica(serving: bool, term: u64, attached_to: &str, epoch: u64) -> v1::LocalReplica {
@@ -255,7 +257,7 @@ mod tests {
         let detached = answer(replica(true, 3, "", 6), Some(&[]));
         assert_eq!(judged(vec![old, detached]).1, Attachment::Over);
         let follower = answer(replica(false, 3, "worker-1", 5), Some(&[]));
-        assert!(matches!(judged(vec![follower]).1, Attachment::Unknown(_)));
+        assert_matches!(judged(vec![follower]).1, Attachment::Unknown(_));
     }
 
     #[test]
@@ -264,10 +266,8 @@ mod tests {
         assert_eq!(judged(vec![with(Some(&["worker-2"])), with(Some(&[]))]).0, Presence::Absent);
         let connected = judged(vec![with(Some(&[])), with(None), with(Some(&["worker-1"]))]).0;
         assert_eq!(connected, Presence::Connected("the storage node main-2".into()));
-        assert!(
-            matches!(judged(vec![with(Some(&[])), with(None)]).0, Presence::Unknown(why) if why.contains("main-1"))
-        );
-        assert!(matches!(judged(vec![]).0, Presence::Unknown(_)));
+        assert_matches!(judged(vec![with(Some(&[])), with(None)]).0, Presence::Unknown(why) if why.contains("main-1"));
+        assert_matches!(judged(vec![]).0, Presence::Unknown(_));
     }
 
     #[test]

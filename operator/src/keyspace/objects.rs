@@ -64,7 +64,7 @@ pub fn claim(keyspace: &Keyspace, volume_bytes: u64) -> Claim<'_, Keyspace> {
         is_used_unbound: false,
         had_volume: keyspace.status.as_ref().is_some_and(|status| status.volume.is_some())
             || recorded::recover(keyspace, SERVED).is_some(),
-        finalizer: Some(KEYSPACE_FINALIZER).filter(|_| !bugs::SERVED_CLAIM_UNPROTECTED.is_planted()),
+        finalizer: (!bugs::SERVED_CLAIM_UNPROTECTED.is_planted()).then_some(KEYSPACE_FINALIZER),
     }
 }
 

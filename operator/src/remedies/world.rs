@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -45,7 +44,10 @@ pub struct World {
 impl World {
     /// Volumes have a replica on each node. `options` are further ones of `dev up`.
     pub fn start(nodes: u8, options: &str) -> World {
-        let program = std::env::current_exe().unwrap().parent().and_then(Path::parent).unwrap().join("holdfast");
+        // Cargo does not tell unit tests where the programs are, but builds the tests below that directory.
+        let own = std::env::current_exe().unwrap();
+        let program = own.ancestors().map(|directory| directory.join("holdfast")).find(|path| path.is_file());
+        let program = program.expect("holdfast is missing: cargo build -p holdfast-ctl");
         let options = format!("--nodes {nodes} --sparse {options}");
         let cluster = Cluster::start(program, &Vec::from_iter(options.split_whitespace())).unwrap();
         let file = cluster.file().unwrap();

@@ -1,7 +1,6 @@
 //! Deletes what backups, mirrors and reverts leave behind: the kept snapshots of volumes that are being deleted, and the volumes of restore
 //! tests that have ended.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use holdfast_backup_mirror::is_passing_snapshot;
@@ -19,7 +18,7 @@ use crate::context::{Context, cached, wait_until_filled};
 /// It reads only caches unless there is something to delete.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(context: &Context, tests: &Tests) -> Infallible {
+pub async fn run(context: &Context, tests: &Tests) -> ! {
     // With an empty cache, no snapshot would be needed.
     if let Some(backups) = context.backups.get() {
         wait_until_filled(backups).await;

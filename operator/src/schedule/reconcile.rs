@@ -81,7 +81,7 @@ pub fn controller(context: &Arc<Context>, shutdown: Shutdown) -> impl Future<Out
     let schedule_reconciler = ScheduleReconciler { tests: Arc::clone(&tests) };
     let reconciles = reconciler::run(schedule_reconciler, controller, Arc::clone(&context), shutdown.clone());
     let janitor = async move {
-        tokio::select! { () = shutdown => {}, never = janitor::run(&context, &tests) => match never {} }
+        tokio::select! { () = shutdown => {}, never = janitor::run(&context, &tests) => never }
     };
     async move {
         futures::join!(reconciles, janitor);

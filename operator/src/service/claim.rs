@@ -209,6 +209,8 @@ impl<K: Reconciled> Claim<'_, K> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use holdfast_crds::Keyspace;
     use holdfast_crds::names::KEYSPACE_FINALIZER;
     use serde_json::Value;
@@ -240,7 +242,7 @@ mod tests {
     fn a_claim_with_data_loses_its_owner_before_it_is_used() {
         let keyspace = keyspace("Retain", &json!({}));
         let [pending, mut bound] = claims(&keyspace);
-        assert!(matches!(claim(&keyspace, SIZE).creation(), Ok(Change::CreateClaim(_))));
+        assert_matches!(claim(&keyspace, SIZE).creation(), Ok(Change::CreateClaim(_)));
         assert_eq!(claim(&keyspace, SIZE).next_step(&pending), Ok(ClaimStep::SelectNode));
         assert_eq!(claim(&keyspace, SIZE).next_step(&bound), Ok(ClaimStep::SetOwners(Vec::new())));
         bound.metadata.owner_references = None;

@@ -156,7 +156,7 @@ pub async fn event(servers: &Servers, about: &str, reason: &str, words: &str) {
         let texts: Vec<String> =
             of_it.map(|event| format!("{:?}: {}", event.reason, event.note.as_deref().unwrap_or_default())).collect();
         let found = texts.iter().any(|texts| texts.contains(reason) && texts.contains(words));
-        found.then_some(()).ok_or_else(|| texts.join("\n"))
+        found.ok_or_else(|| texts.join("\n"))
     })
     .await;
 }
@@ -177,7 +177,7 @@ pub async fn attach_with_name(servers: &Servers, name: &str, volume: &str, kube_
     until("the volume is attached", async || {
         let found = attachments.get(name).await.map_err(|error| error.to_string())?;
         let status = found.status.unwrap_or_default();
-        status.attached.then_some(()).ok_or_else(|| format!("{:?}", status.attach_error))
+        status.attached.ok_or_else(|| format!("{:?}", status.attach_error))
     })
     .await;
 }
@@ -207,7 +207,7 @@ pub async fn has_capacity(servers: &Servers, classes: &[&str]) {
     until("every storage class has its capacity", async || {
         let found = capacities.list(&ListParams::default()).await.map_err(|error| error.to_string())?.items;
         let of = |class: &&str| found.iter().filter(|capacity| capacity.storage_class_name == **class).count() == 1;
-        classes.iter().all(of).then_some(()).ok_or_else(|| format!("{found:?}"))
+        classes.iter().all(of).ok_or_else(|| format!("{found:?}"))
     })
     .await;
 }

@@ -343,7 +343,7 @@ async fn volumes_are_created_grown_and_refused(servers: &Servers) {
                 let of = event.regarding.as_ref().and_then(|regarding| regarding.name.as_deref());
                 of == Some(name) && event.reason.as_deref() == Some("NoPlacement")
             };
-            events.items.iter().any(is_refusal).then_some(()).ok_or_else(|| format!("{} events", events.items.len()))
+            events.items.iter().any(is_refusal).ok_or_else(|| format!("{} events", events.items.len()))
         })
         .await;
         volumes.delete(name).await;

@@ -113,7 +113,7 @@ fn rsync(
         let mut bytes = Vec::new();
         errors.by_ref().take(ERROR_BYTES_MAX).read_to_end(&mut bytes)?;
         std::io::copy(&mut errors, &mut std::io::sink())?;
-        std::io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
+        std::io::Result::Ok(String::from_utf8_lossy_owned(bytes))
     });
     for line in BufReader::new(rsync.stdout.take().expect("it is a pipe")).split(b'\r') {
         let done_bytes = String::from_utf8_lossy(&line?).split_whitespace().next().and_then(|word| word.parse().ok());

@@ -161,7 +161,7 @@ impl World {
             }
             Outcome::Running => {
                 copy.outcome = Outcome::Succeeded;
-                self.target_data = Some(self.copied_data).filter(|_| pass == Pass::Last);
+                self.target_data = (pass == Pass::Last).then_some(self.copied_data);
             }
             Outcome::Succeeded | Outcome::Failed(_) => {}
         }

@@ -76,6 +76,8 @@ fn is_before(version: &str, minimum: [u32; 2]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn good_facts() -> Facts {
@@ -90,17 +92,15 @@ mod tests {
             assert_eq!(of_node(kernel, &Ok(good_facts())).len(), usize::from(is_too_old), "{kernel}");
         }
         assert_eq!(of_cluster("v1.32.0-eks-1", 3), []);
-        assert!(matches!(of_cluster("v1.9.11", 2)[..], [Finding::Problem(_), Finding::Warning(_)]));
+        assert_matches!(of_cluster("v1.9.11", 2)[..], [Finding::Problem(_), Finding::Warning(_)]);
     }
 
     #[test]
     fn a_slow_disk_is_a_warning_and_a_node_without_devices_or_without_a_check_is_a_problem() {
         let slow = Facts { flush_time: Ok(Duration::from_millis(12)), ..good_facts() };
-        assert!(matches!(&of_node("6.1", &Ok(slow))[..], [Finding::Warning(text)] if text.contains("12.0ms")));
+        assert_matches!(&of_node("6.1", &Ok(slow))[..], [Finding::Warning(text)] if text.contains("12.0ms"));
         let without_fuse = Facts { device_problem: Some("cannot open /dev/fuse".into()), ..good_facts() };
-        assert!(
-            matches!(&of_node("6.1", &Ok(without_fuse))[..], [Finding::Problem(text)] if text.contains("modprobe"))
-        );
-        assert!(matches!(of_node("6.1", &Err("ImagePullBackOff".into()))[..], [Finding::Problem(_)]));
+        assert_matches!(&of_node("6.1", &Ok(without_fuse))[..], [Finding::Problem(text)] if text.contains("modprobe"));
+        assert_matches!(of_node("6.1", &Err("ImagePullBackOff".into()))[..], [Finding::Problem(_)]);
     }
 }

@@ -1,6 +1,5 @@
 //! [`Index`]: opens the map, and performs its requests and checkpoints.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -144,13 +143,13 @@ impl Index {
     ///
     /// # Errors
     /// The index is useless from then on. What was not acknowledged may be there at the next opening, or not.
-    pub async fn run(&self, are_disks_full: impl Fn() -> bool) -> Result<Infallible, Error> {
+    pub async fn run(&self, are_disks_full: impl Fn() -> bool) -> Result<!, Error> {
         let mut requests = FuturesUnordered::new();
         let (checkpoint_sender, checkpoints) = mpsc::channel(1);
         let mut upkeep = std::pin::pin!(async {
             tokio::select! {
                 ended = self.write_tree(checkpoints, are_disks_full) => ended,
-                never = self.checkpoint_when_idle() => match never {},
+                never = self.checkpoint_when_idle() => never,
                 failure = self.reports.failure.wait() => Err(Error::Read(failure.clone())),
             }
         });
@@ -185,7 +184,7 @@ impl Index {
         &self,
         mut checkpoints: mpsc::Receiver<Checkpoint>,
         are_disks_full: impl Fn() -> bool,
-    ) -> Result<Infallible, Error> {
+    ) -> Result<!, Error> {
         let has_work = move || {
             let mut writer = self.writer.lock();
             writer.set_disks_full(are_disks_full());
@@ -246,7 +245,7 @@ impl Index {
         Ok(())
     }
 
-    async fn checkpoint_when_idle(&self) -> Infallible {
+    async fn checkpoint_when_idle(&self) -> ! {
         let mut pauses: u32 = 0;
         loop {
             let sequence = self.durable_sequence();

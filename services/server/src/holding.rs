@@ -1,6 +1,5 @@
 //! Attaches a volume whenever this server holds it, and keeps it open for as long as it does.
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,7 +42,7 @@ impl<T> Attached<'_, T> {
     ///
     /// # Errors
     /// No server has taken the volume, so it has to be opened again.
-    pub async fn drain_when_offered(&self, drain: impl Future<Output = ()>) -> Result<Infallible> {
+    pub async fn drain_when_offered(&self, drain: impl Future<Output = ()>) -> Result<!> {
         self.server.standby.wait_for_offer_of(self.route.id).await;
         self.route.open.send_replace(None);
         tokio::join!(drain, tokio::time::sleep(OFFER_STANDS.end));
@@ -62,7 +61,7 @@ impl<T> Server<T> {
     /// Runs `hold` in each epoch of this server, and again after a failure. It never returns.
     pub async fn hold<'a, F>(&'a self, route: &'a Route<T>, hold: impl Fn(Attached<'a, T>) -> F)
     where
-        F: Future<Output = Result<Infallible>>,
+        F: Future<Output = Result<!>>,
     {
         let mut pause = PAUSES.start;
         let is_own = |volume: &v1::PoolVolume| volume.holder == self.standby.holder() && !*self.is_stopping.borrow();

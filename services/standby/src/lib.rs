@@ -181,7 +181,7 @@ impl Standby {
         }
     }
 
-    async fn beat_on_connection(&self, address: &str, is_heard: &mut bool) -> Result<std::convert::Infallible, String> {
+    async fn beat_on_connection(&self, address: &str, is_heard: &mut bool) -> Result<!, String> {
         let channel = channel::connect(address, &read_tls(&self.config.identity)?, ANSWER_WITHIN).await;
         let mut node =
             PoolsClient::new(channel.map_err(|error| error.to_string())?).max_decoding_message_size(64 << 20);

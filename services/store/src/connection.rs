@@ -1,6 +1,5 @@
 //! One connection of a client: HTTP/1.1, with TLS or without.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,7 +70,7 @@ async fn serve_http<S: Service>(
             if peer.tls_version.is_none() && !entrance.stored.values.tls().is_optional {
                 return Ok(S::refuse_plain_http());
             }
-            Ok::<_, Infallible>(S::answer(&entrance.gateway, peer, request).await)
+            Ok::<_, !>(S::answer(&entrance.gateway, peer, request).await)
         }
     });
     let mut builder = Builder::new();

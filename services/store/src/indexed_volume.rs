@@ -1,6 +1,5 @@
 //! [`IndexedVolume`]: runs reads and transactions on the index of a part, and withholds each answer until it may be given.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -54,8 +53,8 @@ impl IndexedVolume {
     }
 
     /// Writes the journal, until the index has to be opened again.
-    pub async fn run(&self) -> Result<Infallible> {
-        Ok(self.index.run(|| self.are_disks_full()).await?)
+    pub async fn run(&self) -> Result<!> {
+        self.index.run(|| self.are_disks_full()).await.map_err(anyhow::Error::from)
     }
 
     /// The view has everything that any holder had acknowledged before the call, and nothing that a crash could undo.

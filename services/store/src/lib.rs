@@ -22,7 +22,6 @@ mod site;
 mod store_routes;
 mod volume;
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -63,7 +62,7 @@ pub trait Service: Sized + Send + Sync + 'static {
         routes: StoreRoutes<Self>,
         part: u8,
         attached: Attached<'_, Self::Held>,
-    ) -> impl Future<Output = Result<Infallible>> + Send;
+    ) -> impl Future<Output = Result<!>> + Send;
 
     /// Answers the call of a server. It may never return once the part is closed.
     fn serve(held: &Self::Held, call: Message) -> impl Future<Output = Result<Message, Unanswered>> + Send;

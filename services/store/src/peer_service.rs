@@ -58,7 +58,7 @@ impl<S: Service> S3Servers for PeerService<S> {
 fn check_caller<T>(request: &Request<T>, pool: &str) -> Result<(), Status> {
     let is_of_pool = |bearer: &Bearer| bearer.peer.role == PeerRole::Service && bearer.holder.as_deref() == Some(pool);
     let is_allowed = request.extensions().get().is_some_and(is_of_pool);
-    is_allowed.then_some(()).ok_or_else(|| Status::permission_denied("only servers of the same pool make this call"))
+    is_allowed.ok_or_else(|| Status::permission_denied("only servers of the same pool make this call"))
 }
 
 /// With the room that it takes until it is sent.

@@ -151,13 +151,13 @@ impl State {
         // In one call: a disk that is being formatted is written a mebibyte at a time.
         let mut below = AlignedBuffer::zeroed(data.len());
         inner.read_at(offset, &mut below)?;
-        for (new, old) in data.chunks_exact(SECTOR_BYTES).zip(below.chunks_exact_mut(SECTOR_BYTES)) {
+        for (new, old) in data.as_chunks::<SECTOR_BYTES>().0.iter().zip(below.as_chunks_mut::<SECTOR_BYTES>().0) {
             if self.next_random().is_multiple_of(EARLY_ONE_IN) {
                 old.copy_from_slice(new);
             }
         }
         inner.write_at(offset, &below)?;
-        for (number, block) in data.chunks_exact(BLOCK_BYTES).enumerate() {
+        for (number, block) in data.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
             self.unflushed.insert(offset + (number * BLOCK_BYTES) as u64, AlignedBuffer::padded(block));
         }
         Ok(())

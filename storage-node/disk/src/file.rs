@@ -372,6 +372,7 @@ pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::process::Command;
 
     use super::*;
@@ -381,8 +382,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("disk");
         let device = FileDevice::create(&path, 1 << 20).unwrap();
-        assert!(matches!(FileDevice::create(&path, 1 << 20), Err(FileDeviceError::Exists { .. })));
-        assert!(matches!(FileDevice::open(&path), Err(FileDeviceError::Locked { .. })));
+        assert_matches!(FileDevice::create(&path, 1 << 20), Err(FileDeviceError::Exists { .. }));
+        assert_matches!(FileDevice::open(&path), Err(FileDeviceError::Locked { .. }));
         // An address that direct I/O does not accept.
         let data = vec![7; BLOCK_BYTES + 1];
         device.write_at(8192, &data[1..]).unwrap();
@@ -410,7 +411,7 @@ mod tests {
         let path = directory.path().join("disk");
         let names =
             || fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>();
-        assert!(matches!(FileDevice::create(&path, 1 << 60), Err(FileDeviceError::Io { .. })));
+        assert_matches!(FileDevice::create(&path, 1 << 60), Err(FileDeviceError::Io { .. }));
         assert!(names().is_empty(), "{:?}", names());
         // The state after a crash.
         fs::write(directory.path().join("disk.new"), "a part").unwrap();
@@ -428,8 +429,8 @@ mod tests {
     #[test]
     fn a_non_disk_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(matches!(FileDevice::open(Path::new("/dev/null")), Err(FileDeviceError::NotADisk { .. })));
-        assert!(matches!(FileDevice::open(&directory.path().join("absent")), Err(FileDeviceError::Io { .. })));
+        assert_matches!(FileDevice::open(Path::new("/dev/null")), Err(FileDeviceError::NotADisk { .. }));
+        assert_matches!(FileDevice::open(&directory.path().join("absent")), Err(FileDeviceError::Io { .. }));
     }
 
     /// A file has one lock, whatever its name.
@@ -441,7 +442,7 @@ mod tests {
         std::os::unix::fs::symlink(&path, &link).unwrap();
         fs::hard_link(&path, &other).unwrap();
         for name in [&link, &other] {
-            assert!(matches!(FileDevice::open(name), Err(FileDeviceError::Locked { .. })), "{name:?} of {owner:?}");
+            assert_matches!(FileDevice::open(name), Err(FileDeviceError::Locked { .. }), "{name:?} of {owner:?}");
         }
         drop(owner);
         FileDevice::open(&link).unwrap();
@@ -453,7 +454,7 @@ mod tests {
         let link = directory.path().join("by-id");
         std::os::unix::fs::symlink(directory.path().join("sda"), &link).unwrap();
         let made = FileDevice::create(&link, 1 << 20);
-        assert!(matches!(made, Err(FileDeviceError::NoDevice { .. })), "{made:?}");
+        assert_matches!(made, Err(FileDeviceError::NoDevice { .. }));
     }
 
     #[test]
@@ -461,7 +462,7 @@ mod tests {
         a_missing_device_gets_no_file();
         for absent in ["/dev/holdfast-absent", "/dev/holdfast-absent/by-id/disk", "/proc/../dev/holdfast-absent"] {
             let made = FileDevice::create(Path::new(absent), 1 << 20);
-            assert!(matches!(made, Err(FileDeviceError::NoDevice { .. })), "{made:?}");
+            assert_matches!(made, Err(FileDeviceError::NoDevice { .. }));
             assert!(!Path::new(absent).exists());
         }
     }
@@ -520,7 +521,7 @@ mod tests {
         let (other, part) = (device.node(""), device.node("p1"));
         let is_refused = |path: &Path| {
             let opened = FileDevice::open(path);
-            assert!(matches!(opened, Err(FileDeviceError::Claimed { .. })), "{path:?}: {opened:?}");
+            assert_matches!(opened, Err(FileDeviceError::Claimed { .. }), "{path:?}: {opened:?}");
         };
         let owner = FileDevice::open(&device.path).unwrap();
         assert_eq!(owner.len().unwrap(), 8 << 20);

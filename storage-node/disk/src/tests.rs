@@ -1,5 +1,6 @@
 //! What every driver has to do.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -45,7 +46,7 @@ fn exercise(driver: &mut dyn Driver) {
     let done = wait(driver, 3);
     assert_eq!(done[&OpId(1000)], Ok(Bytes::new()));
     assert_eq!(done[&OpId(1001)], Ok(Bytes::from([[1; 4096], [2; 4096]].concat())));
-    assert!(matches!(done[&OpId(1002)], Err(DeviceError::Read { offset: 0x40_0000, length: 4096, .. })));
+    assert_matches!(done[&OpId(1002)], Err(DeviceError::Read { offset: 0x40_0000, length: 4096, .. }));
     // Cached reads see data that was written past the cache.
     let write = DeviceOp::Write { id: OpId(1003), offset: 8192, data: block(9).into(), durable: true };
     driver.submit(&mut vec![write]);
@@ -78,8 +79,9 @@ fn io_uring_performs_every_operation_once() {
     match UringDriver::new(device) {
         Ok(mut driver) => exercise(&mut driver),
         // A kernel that forbids io_uring is not a failure of the driver.
-        Err(error) => assert!(
-            matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EACCES)),
+        Err(error) => assert_matches!(
+            error.raw_os_error(),
+            Some(libc::ENOSYS | libc::EPERM | libc::EACCES),
             "io_uring fails with {error}"
         ),
     }
@@ -96,7 +98,7 @@ fn a_driver_stays_within_its_part_and_keeps_the_disk_locked() {
             if uses_threads { Box::new(ThreadDriver::new(part).unwrap()) } else { driver_for(part).unwrap() };
         let data = AlignedBuffer::padded(&[7; 8192]).into();
         driver.submit(&mut vec![DeviceOp::Write { id: OpId(1), offset: (4 << 20) - 4096, data, durable: true }]);
-        assert!(matches!(wait(driver.as_mut(), 1)[&OpId(1)], Err(DeviceError::Write { .. })));
+        assert_matches!(wait(driver.as_mut(), 1)[&OpId(1)], Err(DeviceError::Write { .. }));
         exercise(driver.as_mut());
         assert!(FileDevice::open(&path).is_err());
         drop(driver);
@@ -135,11 +137,11 @@ fn a_write_refused_for_space_differs_from_one_accepted_and_lost() {
     };
     for durable in [false, true] {
         let refused = fails("full", write(durable));
-        assert!(matches!(refused, DeviceError::NoSpaceBelow { offset: 8192, length: 4096, .. }), "{refused}");
+        assert_matches!(refused, DeviceError::NoSpaceBelow { offset: 8192, length: 4096, .. }, "{refused}");
     }
     // The file system had accepted the bytes and then dropped them.
-    assert!(matches!(fails("full on=flush", write(true)), DeviceError::Write { .. }));
-    assert!(matches!(fails("full on=flush", DeviceOp::Flush { id: OpId(1) }), DeviceError::Flush { .. }));
+    assert_matches!(fails("full on=flush", write(true)), DeviceError::Write { .. });
+    assert_matches!(fails("full on=flush", DeviceOp::Flush { id: OpId(1) }), DeviceError::Flush { .. });
 }
 
 #[test]
@@ -154,6 +156,6 @@ fn a_device_that_has_lost_its_size_is_gone_and_neither_damaged_nor_full() {
     for mut driver in [driver_for(device.clone()).unwrap(), Box::new(thread::ThreadDriver::new(device).unwrap())] {
         driver.submit(&mut vec![DeviceOp::Read { id: OpId(1), offset: 0, length: 4096, cached: false }]);
         let read = wait(driver.as_mut(), 1).remove(&OpId(1));
-        assert!(matches!(&read, Some(Err(DeviceError::Gone { reason })) if reason.contains("has shrunk")), "{read:?}");
+        assert_matches!(&read, Some(Err(DeviceError::Gone { reason })) if reason.contains("has shrunk"));
     }
 }

@@ -491,6 +491,8 @@ fn unknown_disk(node: NodeId) -> DiskId {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn replica(number: u8) -> ReplicaId {
@@ -558,10 +560,10 @@ mod tests {
             .expect("one of three is not a majority");
         for disks in [vec![second.clone(), third.clone()], vec![initial_member.clone(), second, third]] {
             let refused = recovered(&disks);
-            assert!(matches!(refused, Err(RecoverError::NotLost { found: 2, members: 3 })), "{refused:?}");
+            assert_matches!(refused, Err(RecoverError::NotLost { found: 2, members: 3 }));
         }
         let alone = recovered(&[initial_member]);
-        assert!(matches!(alone, Err(RecoverError::NotLost { found: 1, members: 1 })), "{alone:?}");
+        assert_matches!(alone, Err(RecoverError::NotLost { found: 1, members: 1 }));
     }
 
     #[test]
@@ -586,7 +588,7 @@ mod tests {
         disks[1].found_replicas = vec![found_replica(1, 2, &[2, 3], 3)];
         disks[1].found_replicas[0].voters = [(replica(18), node(1)), (replica(17), node(1).of_disk(1))].into();
         let refused = recovered(&disks[1..]);
-        assert!(matches!(refused, Err(RecoverError::DiskMissing { .. })), "{refused:?}");
+        assert_matches!(refused, Err(RecoverError::DiskMissing { .. }));
     }
 
     /// The replicas on the missing disks could start again one day, with a majority.
@@ -595,7 +597,7 @@ mod tests {
         let disks = [disk(1, 9, &[1, 2, 3]), FoundDisk { metadata: None, ..disk(4, 0, &[]) }];
         for concessions in [Concessions::default(), lost(&[3])] {
             let refused = recovered_with(&disks, &concessions);
-            assert!(matches!(refused, Err(RecoverError::MetadataMissing { .. })), "{refused:?}");
+            assert_matches!(refused, Err(RecoverError::MetadataMissing { .. }));
         }
         recovered_with(&disks, &lost(&[2, 3])).expect("one of three is left");
     }
@@ -642,7 +644,7 @@ mod tests {
         let made = recovered_with(&disks, &without(advised)).unwrap().catalogue;
         assert_eq!(made.volumes().keys().copied().collect::<Vec<_>>(), [VolumeId::from_bytes([2; 16]).unwrap()]);
         let refused = recovered_with(&disks, &without("data"));
-        assert!(matches!(refused, Err(RecoverError::NameTwice { .. })), "{refused:?}");
+        assert_matches!(refused, Err(RecoverError::NameTwice { .. }));
     }
 
     #[test]

@@ -348,6 +348,8 @@ pub fn check_size(size: u64) -> Result<(), SpecError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -388,11 +390,11 @@ mod tests {
         let labels = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect::<Labels>();
         assert_eq!(check_labels(&labels(&[("kubernetes.io/pv", "pvc-1"), ("a", ""), ("b", "a name")])), Ok(()));
         for (key, value) in [("", "v"), ("k", "\""), ("k", "\\"), ("k\n", "v"), ("k", "\u{e9}")] {
-            assert!(matches!(check_labels(&labels(&[(key, value)])), Err(SpecError::Label { .. })), "{key:?}");
+            assert_matches!(check_labels(&labels(&[(key, value)])), Err(SpecError::Label { .. }), "{key:?}");
         }
         let longest = "v".repeat(LABELS_BYTES_MAX - 1);
         assert_eq!(check_labels(&labels(&[("k", &longest)])), Ok(()));
-        assert!(matches!(check_labels(&labels(&[("kk", &longest)])), Err(SpecError::LabelBytes { .. })));
+        assert_matches!(check_labels(&labels(&[("kk", &longest)])), Err(SpecError::LabelBytes { .. }));
         let many = (0..9).map(|n| (n.to_string(), String::new())).collect();
         assert_eq!(check_labels(&many), Err(SpecError::LabelCount { count: 9 }));
     }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use holdfast_types::block::{Error, Operation};
 use holdfast_types::memory::{Arena, QueueMap};
 use holdfast_wire_protocol::session::{Epoch, SESSION_WINDOW, Session, Stamp};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::bugs;
 use crate::change::{Change, Edge};
@@ -42,7 +42,7 @@ pub const WAITING_BYTES_MAX: usize = 64 << 20;
 pub const TICKETS_PER_STAMP_MAX: usize = 8;
 
 /// The steps that the shard has to take, in this order.
-pub type Steps<T> = SmallVec<[Step<T>; 1]>;
+pub type Steps<T> = SmallVec<Step<T>, 1>;
 
 /// One of the [`Steps`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl<T> Admission<T> {
             return Err(AdmitError::MalformedStamp);
         }
         if let Some(result) = early_answer(volume, &stamp) {
-            return Ok(smallvec![Step::Complete { ticket, result }]);
+            return Ok(Steps::from([Step::Complete { ticket, result }]));
         }
         if let Some(order) = self.by_stamp.get(&key(&stamp)) {
             let request = self.requests.get_mut(order).expect("by_stamp refers to requests");

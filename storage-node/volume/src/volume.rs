@@ -260,7 +260,7 @@ impl Volume {
                     let edge = |first_block, at: usize, checksum| Mutation::Write {
                         first_block,
                         data: payload.slice(at..at + BLOCK),
-                        checksums: Checksums::from_elem(checksum, 1),
+                        checksums: Checksums::from([checksum]),
                     };
                     mutations.extend(head.map(|checksum| edge(first_block - 1, 0, checksum)));
                     mutations.push(Mutation::Zero { first_block, count, discard });

@@ -12,7 +12,7 @@ pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for page in &workspace.files(&workspace.root, "md")? {
         let text = fs::read_to_string(page).with_context(|| page.display().to_string())?;
-        let shown = page.strip_prefix(&workspace.root).unwrap_or(page).display();
+        let shown = page.trim_prefix(&workspace.root).display();
         for (line, target) in links(&text) {
             if let Some(reason) = obstacle(page, target) {
                 violations.push(format!("{shown}:{line}: link {target}: {reason}"));

@@ -25,7 +25,7 @@ pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for (directory, extension) in PLACES {
         for file in workspace.files(&workspace.root.join(directory), extension)? {
-            let shown = file.strip_prefix(&workspace.root).unwrap_or(&file).display();
+            let shown = file.trim_prefix(&workspace.root).display();
             let text = read(&file)?;
             let unknown = names(&text).filter(|(_, name)| !is_exported(&exported, name));
             violations.extend(unknown.map(|(line, name)| format!("{shown}:{line}: no process exports {name}")));

@@ -32,7 +32,7 @@ pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
 }
 
 fn shown(path: &Path, root: &Path) -> String {
-    path.strip_prefix(root).unwrap_or(path).display().to_string()
+    path.trim_prefix(root).display().to_string()
 }
 
 /// Which file uses which names of which other file.

@@ -18,7 +18,7 @@ const TABLES: [(&str, &str); 1] = [("base/reasons/src/table.rs", "one entry for 
 
 pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
     let mut violations = Vec::new();
-    let shown = |path: &Path| path.strip_prefix(&workspace.root).unwrap_or(path).display().to_string();
+    let shown = |path: &Path| path.trim_prefix(&workspace.root).display().to_string();
     for path in workspace.files(&workspace.root, "rs")? {
         let name = shown(&path);
         if Workspace::is_generated(&path) || TABLES.iter().any(|(table, _)| *table == name) {

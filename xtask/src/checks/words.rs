@@ -98,7 +98,7 @@ pub fn check(workspace: &Workspace) -> Result<Vec<String>> {
 }
 
 fn shown(path: &Path, root: &Path) -> String {
-    path.strip_prefix(root).unwrap_or(path).display().to_string()
+    path.trim_prefix(root).display().to_string()
 }
 
 /// The forbidden words of a text with their line numbers, counted from 1, and what to write instead.

@@ -18,7 +18,7 @@ pub struct Base {
 pub fn parse(dockerfile: &str) -> Result<Base> {
     let mut instructions = instructions(dockerfile).into_iter();
     let from = instructions.next().unwrap_or_default();
-    let suite = from.strip_prefix("FROM debian:").and_then(|rest| rest.strip_suffix("-slim AS base"));
+    let suite = from.strip_circumfix("FROM debian:", "-slim AS base");
     let suite = suite.with_context(|| format!("the first stage is not FROM debian:SUITE-slim AS base, but {from}"))?;
     let mut base = Base { suite: suite.to_owned(), run: Vec::new(), user: String::new(), command: Vec::new() };
     for instruction in instructions {

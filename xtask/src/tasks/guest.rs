@@ -97,7 +97,7 @@ impl<'a> Guest<'a> {
         let output = fs::File::create(&log).with_context(|| log.display().to_string())?;
         let title = format!("tests on Linux {}", self.version);
         Step::program(workspace, &title, "timeout", &self.command_line(&initial)?).stdout_to(output).run()?;
-        let output = String::from_utf8_lossy(&fs::read(&log).with_context(|| log.display().to_string())?).into_owned();
+        let output = String::from_utf8_lossy_owned(fs::read(&log).with_context(|| log.display().to_string())?);
         let results = output.lines().filter(|line| line.starts_with("test ") || line.contains("longest pause"));
         results.for_each(|line| eprintln!("   {}", line.trim_end()));
         if !output.contains(PASSED) {

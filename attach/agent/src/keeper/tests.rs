@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
@@ -105,9 +106,9 @@ fn an_invalid_request_closes_the_connection_and_loses_no_device() {
     assert_eq!(keeper.connections.len(), 1);
     assert_eq!(keeper.entries.len(), 1);
     let (reply, _) = ask(&mut keeper, &owner, &Request::Take { version: KEEPER_VERSION + 1 }, None);
-    assert!(matches!(reply, Reply::Refused { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Refused { .. });
     let (reply, _) = ask(&mut keeper, &owner, &put(id(2)), None);
-    assert!(matches!(reply, Reply::Refused { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Refused { .. });
 }
 
 #[test]
@@ -169,12 +170,12 @@ fn requests_kept_in_memory_are_handed_out_only_to_an_agent_that_knows_them() {
     drop(owner);
     let released = Peer::connect(&path);
     let (reply, _) = ask(&mut keeper, &released, &Request::Take { version: 1 }, None);
-    assert!(matches!(reply, Reply::Refused { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Refused { .. });
     let next = Peer::connect(&path);
     keeper.turn(SOON).unwrap();
     next.send(&TAKE, None);
     keeper.turn(SOON).unwrap();
     let (reply, descriptors) = packet::receive::<Reply>(&next.0, RecvFlags::DONTWAIT).unwrap().expect("connected");
-    assert!(matches!(reply, Reply::Taken { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Taken { .. });
     assert_eq!(descriptors.len(), 2);
 }

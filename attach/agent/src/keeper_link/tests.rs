@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::fs::File;
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ fn an_externally_managed_keeper_is_connected_to_and_never_started() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("keeper.sock");
     let mut first = link(&socket);
-    assert!(matches!(first.ensure(), Err(KeeperLinkError::Connect { .. })));
+    assert_matches!(first.ensure(), Err(KeeperLinkError::Connect { .. }));
     assert!(!socket.exists() && first.child.is_none());
     assert!(
         first.take_left(false).unwrap().is_empty(),
@@ -72,12 +73,12 @@ fn a_keeper_that_answers_late_or_ends_meanwhile_needs_the_devices_again() {
         assert!(!link.state.has_keeper() && link.state.deadline().is_none());
         let received =
             || packet::receive::<Request>(&keeper, RecvFlags::DONTWAIT).ok().flatten().map(|packet| packet.0);
-        assert!(matches!((received(), received()), (Some(Request::Put { .. }), None)));
+        assert_matches!((received(), received()), (Some(Request::Put { .. }), None));
         if answers {
             // The late answer, and the one to the request that had to wait for it.
             (0..2).for_each(|_| packet::send(&keeper, &Reply::Done, &[], SendFlags::empty()).unwrap());
             link.on_ready();
-            assert!(matches!(received(), Some(Request::Drop { .. })));
+            assert_matches!(received(), Some(Request::Drop { .. }));
         } else {
             drop(keeper);
             link.on_ready();

@@ -3,6 +3,7 @@
 
 mod host;
 
+use std::assert_matches;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::UnixListener;
 use std::time::Instant;
@@ -340,15 +341,15 @@ fn another_agent_cannot_use_sockets_and_state_of_a_live_one() {
     host.control().wait_for(VolumeState::Attached);
     let run = |config| Agent::run(config, std::os::unix::net::UnixStream::pair().unwrap().0).unwrap_err();
     let same_state = host.config(&cluster);
-    assert!(matches!(run(same_state), AgentError::Record(RecordError::Locked(_))));
+    assert_matches!(run(same_state), AgentError::Record(RecordError::Locked(_)));
     let mut same_control = host.config(&cluster);
     same_control.state_directory = host.path("other-state");
-    assert!(matches!(run(same_control), AgentError::Socket(SocketError::InUse(_))));
+    assert_matches!(run(same_control), AgentError::Socket(SocketError::InUse(_)));
     let mut same_device = host.config(&cluster);
     same_device.state_directory = host.path("other-state");
     same_device.control_socket = host.path("other.sock");
     same_device.volumes.push(serde_json::from_value(host.spec(&cluster, "attach")).unwrap());
-    assert!(matches!(run(same_device), AgentError::Socket(SocketError::InUse(_))));
+    assert_matches!(run(same_device), AgentError::Socket(SocketError::InUse(_)));
     assert_eq!(cluster.model.lock().unwrap().epoch, 1, "no other agent has attached the volume");
 }
 

@@ -1,5 +1,7 @@
 //! Tests with bytes as Linux `include/uapi/linux/fuse.h` defines them, written by hand.
 
+use std::assert_matches;
+
 use super::*;
 
 /// `struct fuse_in_header` and a body.
@@ -89,7 +91,7 @@ fn every_truncation_is_an_error_or_a_request_without_a_body() {
     assert_eq!(operation(1, b""), Operation::Lookup { name: Bytes::new() });
     // A write whose stated size differs from that of its data is invalid, even if it states a huge size.
     let huge = fields![2u64, 0u64, u32::MAX, 0u32, 0u64, 0u32, 0u32];
-    assert!(matches!(Message::decode(&request(16, 1, 2, &huge)), Err(WireError::Body { .. })));
+    assert_matches!(Message::decode(&request(16, 1, 2, &huge)), Err(WireError::Body { .. }));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::peer::{EXPORT_BYTES, Peer, hex};
 /// Hexadecimal words, and `(xx*n)` for n bytes of xx.
 fn bytes_of(text: &str) -> Vec<u8> {
     text.split_whitespace()
-        .flat_map(|word| match word.strip_prefix('(').and_then(|word| word.strip_suffix(')')) {
+        .flat_map(|word| match word.strip_circumfix('(', ')') {
             Some(run) => {
                 let (byte, count) = run.split_once('*').unwrap();
                 hex(byte).repeat(count.parse().unwrap())

@@ -91,7 +91,7 @@ impl Client {
         }
         self.pages.on_write(handle.node, offset + data.len() as u64);
         // Only a handle that was opened to append has its writes whole and past the page cache.
-        let offset = Some(offset).filter(|_| !flags.appends || !handle.flags.appends);
+        let offset = (!flags.appends || !handle.flags.appends).then_some(offset);
         let node = handle.node;
         if let Some(errno) = handle.write_error.filter(|_| !flags.is_from_cache) {
             self.state.handles.change(number).expect("found above").write_error = None;

@@ -1,6 +1,5 @@
 //! The gRPC service of a mover.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ impl Service {
         Service { worker, jobs: Arc::default() }
     }
 
-    pub async fn stop_forgotten_jobs(&self) -> Infallible {
+    pub async fn stop_forgotten_jobs(&self) -> ! {
         loop {
             tokio::time::sleep(STOP_INTERVAL).await;
             self.jobs.stop_forgotten();

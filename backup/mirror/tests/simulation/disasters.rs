@@ -1,5 +1,6 @@
 //! Sites that are set back or copied, full disks, and journals that are damaged or lost.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_backup_mirror::{Role, Stored, dissolve};
@@ -173,5 +174,5 @@ fn the_end_of_a_mirror_names_a_former_member_with_an_older_point() {
     write_and_mirror(world);
     let intent = world.places[1].intent.get();
     let warnings = finish(world, dissolve(&Simulated { world, number: 1, intent })).unwrap().warnings;
-    assert!(matches!(&warnings[..], [warning] if warning.starts_with("b had left the mirror")), "{warnings:?}");
+    assert_matches!(&warnings[..], [warning] if warning.starts_with("b had left the mirror"), "{warnings:?}");
 }

@@ -6,6 +6,7 @@ mod converging;
 mod stores;
 mod volume;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::num::NonZeroU64;
@@ -142,7 +143,7 @@ async fn a_changed_byte_is_found_and_skipped_and_the_next_backup_replaces_its_pa
     let damage = backups.verify(Depth::Data).await.unwrap().damage;
     assert!(damage.len() == 1 && damage[0].backups == [first, second], "{damage:?}");
 
-    assert!(matches!(backups.restore(second, OnDamage::Fail).await, Err(Error::Damaged { .. })));
+    assert_matches!(backups.restore(second, OnDamage::Fail).await, Err(Error::Damaged { .. }));
     let (content, restored) = backups.restore(second, OnDamage::Skip).await.unwrap();
     let mut expected = volume.content();
     expected.remove(&1);
@@ -180,8 +181,8 @@ async fn an_interrupted_backup_continues_with_the_packs_that_it_has() {
     let (backup, snapshot) = (backups.new_id(), volume.snapshot());
     let mut failing = snapshot.clone();
     failing.fails_from = Some(1700 * SLOT);
-    assert!(matches!(backups.attempt(backup, failing, false).await, Err(Error::Snapshot(_))));
-    assert!(matches!(backups.restore(backup, OnDamage::Fail).await, Err(Error::Unfinished { .. })));
+    assert_matches!(backups.attempt(backup, failing, false).await, Err(Error::Snapshot(_)));
+    assert_matches!(backups.restore(backup, OnDamage::Fail).await, Err(Error::Unfinished { .. }));
     backups.sweep().await;
 
     // Two processes continue it at the same time.
@@ -201,7 +202,7 @@ async fn a_store_opens_only_with_its_keys() {
     volume.set(0, Some(b"plaintext".repeat(SLOT_BYTES)));
     backups.create(&mut volume).await;
     assert!(matches!(BackupStore::create(&location, &other, options).await, Err(Error::WrongKey { .. })));
-    assert!(matches!(backups.store.remove_key(&backups.key.name()).await, Err(Error::KeyInUse { .. })));
+    assert_matches!(backups.store.remove_key(&backups.key.name()).await, Err(Error::KeyInUse { .. }));
     backups.store.add_key(&other).await.unwrap();
     let store = BackupStore::open(&location, &other, options).await.unwrap();
     store.remove_key(&backups.key.name()).await.unwrap();

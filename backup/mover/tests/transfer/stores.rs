@@ -1,5 +1,6 @@
 //! Stores that lose objects, refuse them, are unmounted, or have the files of other programs.
 
+use std::assert_matches;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::num::NonZeroU64;
@@ -37,7 +38,7 @@ async fn lost_objects_of_keys_are_reported_and_written_again_and_a_removed_key_i
     assert!(backups.store.check_keys().await.unwrap().is_empty() && copy("keys", &other).exists());
 
     backups.open(&other, Options::default()).await.unwrap().remove_key(&backups.key.name()).await.unwrap();
-    assert!(matches!(backups.store.check_own_key().await, Err(Error::WrongKey { .. })));
+    assert_matches!(backups.store.check_own_key().await, Err(Error::WrongKey { .. }));
     assert_eq!(backups.store.keys().await.unwrap(), [other.name()]);
 }
 
@@ -51,7 +52,7 @@ async fn a_pack_that_cannot_be_read_is_damage_until_it_is_repaired() {
     // Opening a link to itself fails, also for root.
     std::os::unix::fs::symlink(&pack, &pack).unwrap();
     let damage = backups.verify(Depth::Data).await.unwrap().damage;
-    assert!(matches!(&damage[..], [found] if matches!(found.cause, Error::Unreadable { .. })), "{damage:?}");
+    assert_matches!(&damage[..], [found] if matches!(found.cause, Error::Unreadable { .. }), "{damage:?}");
     assert_eq!(backups.restore(first, OnDamage::Skip).await.unwrap().1.lost.first(), Some(&(0..4 * SLOT)));
     backups.create(&mut volume).await;
     assert_eq!(backups.store.damaged(LINE).await.unwrap(), [first].into());
@@ -86,9 +87,9 @@ async fn nothing_is_written_to_a_directory_that_has_lost_its_store() {
     backups.create(&mut volume).await;
     fs::remove_dir_all(backups.directory.path()).unwrap();
     fs::create_dir(backups.directory.path()).unwrap();
-    assert!(matches!(backups.attempt(backups.new_id(), volume.snapshot(), false).await, Err(Error::Unmounted)));
-    assert!(matches!(backups.store.delete(LINE, backups.new_id()).await, Err(Error::Unmounted)));
-    assert!(matches!(backups.verify(Depth::Lengths).await, Err(Error::Unmounted)));
+    assert_matches!(backups.attempt(backups.new_id(), volume.snapshot(), false).await, Err(Error::Unmounted));
+    assert_matches!(backups.store.delete(LINE, backups.new_id()).await, Err(Error::Unmounted));
+    assert_matches!(backups.verify(Depth::Lengths).await, Err(Error::Unmounted));
     assert_eq!(fs::read_dir(backups.directory.path()).unwrap().count(), 0);
 }
 

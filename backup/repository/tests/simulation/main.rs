@@ -7,6 +7,7 @@
 
 mod store;
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
@@ -286,7 +287,7 @@ fn a_manifest_that_others_have_deleted_stops_sweeps_until_the_loss_is_confirmed(
     finish(world.sweep(0)).unwrap();
     world.store.objects.borrow_mut().remove(&world.line().manifest_key(backup));
     for day in 1..3 {
-        assert!(matches!(finish(world.sweep(day * DAY_MS)), Err(Error::ManifestMissing { backup: b }) if b == backup));
+        assert_matches!(finish(world.sweep(day * DAY_MS)), Err(Error::ManifestMissing { backup: b }) if b == backup);
     }
     finish(world.delete(backup)).unwrap();
     finish(world.sweep(3 * DAY_MS)).unwrap();

@@ -1,6 +1,5 @@
 //! [`serve`]: accepts connections and answers their requests.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -54,7 +53,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Serves connections for the life of the process.
-pub async fn serve<S: Source>(listener: TcpListener, source: Arc<S>) -> Infallible {
+pub async fn serve<S: Source>(listener: TcpListener, source: Arc<S>) -> ! {
     let mut places = Places::new(CONNECTIONS_MAX);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -67,7 +66,7 @@ pub async fn serve<S: Source>(listener: TcpListener, source: Arc<S>) -> Infallib
                 let source = Arc::clone(&source);
                 // The body is ignored: a GET request has none.
                 let (head, _) = request.into_parts();
-                async move { Ok::<_, Infallible>(answer(&head, &*source).await) }
+                async move { Ok::<_, !>(answer(&head, &*source).await) }
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test's own set-up needs no words")]
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -221,7 +222,7 @@ async fn without_a_leader_a_call_fails_with_the_last_refusal() {
     let client = client(&nodes, &authority).with_times(LONG_SEARCH);
     let result = client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await;
     let error = result.unwrap_err();
-    assert!(matches!(&error, CallError::NoLeader { last, .. } if last.contains("no leader")), "{error}");
+    assert_matches!(&error, CallError::NoLeader { last, .. } if last.contains("no leader"), "{error}");
     assert!(call_count(&nodes[0]) > 1 && call_count(&nodes[1]) > 1, "each node was called again");
 }
 
@@ -236,7 +237,7 @@ async fn a_rejected_certificate_fails_the_call_immediately() {
         let strange = Client::new(vec![nodes[0].address.clone()], tls);
         let result = strange.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await;
         let error = result.unwrap_err();
-        assert!(matches!(error, CallError::CertificateRefused { .. }), "{error}");
+        assert_matches!(error, CallError::CertificateRefused { .. }, "{error}");
     }
 }
 
@@ -281,7 +282,7 @@ async fn during_an_election_a_busy_node_is_not_waited_for_again() {
     nodes[0].busy_for.set(LONG_SEARCH.leader).unwrap();
     let client = client(&nodes, &authority).with_times(LONG_SEARCH);
     let result = client.call(|mut cluster| async move { cluster.list_nodes(v1::ListNodesRequest {}).await }).await;
-    assert!(matches!(result, Err(CallError::NoLeader { .. })), "{result:?}");
+    assert_matches!(result, Err(CallError::NoLeader { .. }));
     assert_eq!(call_count(&nodes[0]), 1);
     assert!(call_count(&nodes[1]) > 1);
 }

@@ -1,5 +1,7 @@
 mod random;
 
+use std::assert_matches;
+
 use super::*;
 
 fn checker() -> Checker {
@@ -43,8 +45,8 @@ fn a_replaced_value_does_not_return() {
     let (_, two) = checker.begin_write(SESSION, 0, 1);
     assert_eq!(read(&mut checker, 0, &one), Ok(()));
     assert_eq!(read(&mut checker, 0, &two), Ok(()));
-    assert!(matches!(read(&mut checker, 0, &one), Err(Violation::Stale { .. })));
-    assert!(matches!(read(&mut checker, 0, &zeroes(1)), Err(Violation::Stale { .. })));
+    assert_matches!(read(&mut checker, 0, &one), Err(Violation::Stale { .. }));
+    assert_matches!(read(&mut checker, 0, &zeroes(1)), Err(Violation::Stale { .. }));
 }
 
 #[test]
@@ -54,27 +56,27 @@ fn zeroes_may_come_from_any_zeroing() {
     checker.end_mutation(write);
     let zeroing = checker.begin_zeroes(SESSION, 0, 4);
     assert_eq!(read(&mut checker, 0, &zeroes(1)), Ok(()));
-    assert!(matches!(read(&mut checker, 0, &data), Err(Violation::Stale { .. })), "zeroes were read after it");
+    assert_matches!(read(&mut checker, 0, &data), Err(Violation::Stale { .. }), "zeroes were read after it");
     checker.end_mutation(zeroing);
     let (write, _) = checker.begin_write(SESSION, 0, 1);
     checker.end_mutation(write);
-    assert!(matches!(read(&mut checker, 0, &zeroes(1)), Err(Violation::Stale { .. })));
+    assert_matches!(read(&mut checker, 0, &zeroes(1)), Err(Violation::Stale { .. }));
 }
 
 #[test]
 fn phantoms_are_distinguished_from_writes() {
     let mut checker = checker();
     let (_, data) = checker.begin_write(SESSION, 0, 2);
-    assert!(matches!(read(&mut checker, 1, &data[..BLOCK_BYTES]), Err(Violation::Phantom { .. })), "misdirected");
+    assert_matches!(read(&mut checker, 1, &data[..BLOCK_BYTES]), Err(Violation::Phantom { .. }), "misdirected");
     let mut other = Checker::new(VolumeId::from_bytes([4; 16]).unwrap(), 9);
     let (_, foreign) = other.begin_write(SESSION, 0, 2);
-    assert!(matches!(read(&mut checker, 0, &foreign), Err(Violation::Phantom { .. })), "another volume's");
+    assert_matches!(read(&mut checker, 0, &foreign), Err(Violation::Phantom { .. }), "another volume's");
     let mut earlier = Checker::new(VolumeId::from_bytes([3; 16]).unwrap(), 8);
     let (_, foreign) = earlier.begin_write(SESSION, 0, 2);
-    assert!(matches!(read(&mut checker, 0, &foreign), Err(Violation::Phantom { .. })), "another run's");
-    assert!(matches!(read(&mut checker, 0, &[5; BLOCK_BYTES]), Err(Violation::Unreadable { .. })));
+    assert_matches!(read(&mut checker, 0, &foreign), Err(Violation::Phantom { .. }), "another run's");
+    assert_matches!(read(&mut checker, 0, &[5; BLOCK_BYTES]), Err(Violation::Unreadable { .. }));
     let pending = checker.begin_read(0, 2);
-    assert!(matches!(checker.end_read(pending, &data[..BLOCK_BYTES]), Err(Violation::Length { .. })));
+    assert_matches!(checker.end_read(pending, &data[..BLOCK_BYTES]), Err(Violation::Length { .. }));
 }
 
 #[test]
@@ -87,19 +89,20 @@ fn a_clone_shows_one_early_write_of_its_origin_until_it_has_its_own() {
     let _ = origin.begin_write(SESSION, 2, 1);
     let mut clone = origin.of_clone(VolumeId::from_bytes([4; 16]).unwrap(), 2, taken);
     assert_eq!(clone.blocks().collect::<Vec<_>>(), [0, 1]);
-    assert!(matches!(read(&mut clone, 0, &three), Err(Violation::Phantom { .. })));
+    assert_matches!(read(&mut clone, 0, &three), Err(Violation::Phantom { .. }));
     assert_eq!(read(&mut clone, 0, &two), Ok(()));
-    assert!(
-        matches!(read(&mut clone, 0, &one[..BLOCK_BYTES]), Err(Violation::Stale { .. })),
+    assert_matches!(
+        read(&mut clone, 0, &one[..BLOCK_BYTES]),
+        Err(Violation::Stale { .. }),
         "the clone began with another value"
     );
-    assert!(matches!(read(&mut clone, 0, &zeroes(1)), Err(Violation::Stale { .. })));
+    assert_matches!(read(&mut clone, 0, &zeroes(1)), Err(Violation::Stale { .. }));
     let (write, own) = clone.begin_write(SESSION, 0, 2);
     let torn = [&own[..BLOCK_BYTES], &one[BLOCK_BYTES..]].concat();
-    assert!(matches!(read(&mut clone, 0, &torn), Err(Violation::Torn { .. })));
+    assert_matches!(read(&mut clone, 0, &torn), Err(Violation::Torn { .. }));
     clone.end_mutation(write);
-    assert!(matches!(read(&mut clone, 0, &two), Err(Violation::Stale { .. })));
-    assert!(matches!(read(&mut origin, 0, &own), Err(Violation::Phantom { .. })));
+    assert_matches!(read(&mut clone, 0, &two), Err(Violation::Stale { .. }));
+    assert_matches!(read(&mut origin, 0, &own), Err(Violation::Phantom { .. }));
 }
 
 #[test]
@@ -119,7 +122,7 @@ fn a_clone_has_what_was_acknowledged_before_its_snapshot_was_taken() {
     assert_eq!(shows(2, &zeroes(1)), Err(Violation::Erased { block: 2 }));
     assert_eq!(read(&mut origin, 0, &new), Ok(()));
     let later = origin.of_clone(VolumeId::from_bytes([5; 16]).unwrap(), 3, origin.now()..origin.now());
-    assert!(matches!(read(&mut later.clone(), 0, &old), Err(Violation::Phantom { .. })), "it was replaced before");
+    assert_matches!(read(&mut later.clone(), 0, &old), Err(Violation::Phantom { .. }), "it was replaced before");
     let second = later.of_clone(VolumeId::from_bytes([6; 16]).unwrap(), 3, later.now()..later.now());
     assert_eq!(read(&mut second.clone(), 0, &new), Ok(()), "the clone of a clone");
 }
@@ -133,12 +136,12 @@ fn after_a_full_check_only_its_content_is_valid() {
     let all = [&new[..], &old[BLOCK_BYTES..], &zeroes(1)].concat();
     assert_eq!(checker.check_all(&all), Ok(()));
     assert_eq!(read(&mut checker, 0, &all), Ok(()));
-    assert!(matches!(read(&mut checker, 0, &old), Err(Violation::Phantom { .. })), "{unanswered:?} comes too late");
+    assert_matches!(read(&mut checker, 0, &old), Err(Violation::Phantom { .. }), "{unanswered:?} comes too late");
     assert_eq!(read(&mut checker, 1, &zeroes(1)), Err(Violation::Erased { block: 1 }));
     let (again, data) = checker.begin_write(SESSION, 1, 2);
     assert!(again > written, "the blocks of a volume stay unique");
     checker.end_mutation(again);
-    assert!(matches!(checker.clone().check_all(&all), Err(Violation::Stale { .. })));
+    assert_matches!(checker.clone().check_all(&all), Err(Violation::Stale { .. }));
     assert_eq!(checker.check_all(&[&new[..], &data].concat()), Ok(()));
 }
 
@@ -166,5 +169,5 @@ fn a_fenced_write_does_not_appear_late() {
     let mut other = checker.clone();
     assert_eq!(read(&mut other, 0, &old), Ok(()), "it took effect before the session was opened");
     assert_eq!(read(&mut checker, 0, &zeroes(1)), Ok(()), "or it did not");
-    assert!(matches!(read(&mut checker, 0, &old), Err(Violation::Stale { .. })), "then it never will");
+    assert_matches!(read(&mut checker, 0, &old), Err(Violation::Stale { .. }), "then it never will");
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -338,7 +339,7 @@ fn noise_inside_tls_never_panics_and_is_never_a_frame() {
             hostile.send_plaintext(&random.bytes(length), &mut server);
         }
         assert_eq!(server.events.len(), greeted, "seed {seed}");
-        assert!(matches!(server.closed, Some(CloseReason::Frame(_))), "seed {seed}: {:?}", server.closed);
+        assert_matches!(server.closed, Some(CloseReason::Frame(_)), "seed {seed}: {:?}", server.closed);
     }
 }
 
@@ -404,11 +405,7 @@ fn a_certificate_without_an_identity_is_refused() {
     let (mut client, mut server) = (End::new(client, CLIENT), End::new(server, SERVER));
     client.link.start(&mut client.out).expect("a client begins");
     exchange(&mut client, &mut server, || usize::MAX);
-    assert!(
-        matches!(client.closed, Some(CloseReason::Certificate(CertificateRefusal::NoIdentity { .. }))),
-        "{:?}",
-        client.closed
-    );
+    assert_matches!(client.closed, Some(CloseReason::Certificate(CertificateRefusal::NoIdentity { .. })));
     // A server that requests no certificate gets none, and cannot identify its peer.
     assert_eq!(server.closed, Some(CloseReason::Certificate(CertificateRefusal::Missing)));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
@@ -45,7 +46,7 @@ fn only_a_node_agent_has_a_holder() {
     agent.check(PeerRole::NodeAgent, &roots(&authority), at(VALID.0)).expect("valid");
     assert_eq!(authority.issue(peer(PeerRole::Agent), valid()).expect("issued").bearer().holder, None);
     for name in [String::new(), "m".repeat(254)] {
-        assert!(matches!(authority.issue_node_agent(5, &name, valid()), Err(PkiError::NoHolder)), "{name}");
+        assert_matches!(authority.issue_node_agent(5, &name, valid()), Err(PkiError::NoHolder), "{name}");
     }
 }
 
@@ -88,7 +89,7 @@ fn invalid_signing_requests_are_refused() {
     let digit = if &good[at..=at] == "A" { "B" } else { "A" };
     forged.replace_range(at..=at, digit);
     for bad in ["", "request", &good[..good.len() / 2], &other, &forged, &" ".repeat(20_000)] {
-        assert!(matches!(sign(bad), Err(PkiError::Request { .. })), "{bad}");
+        assert_matches!(sign(bad), Err(PkiError::Request { .. }), "{bad}");
     }
 }
 
@@ -106,10 +107,10 @@ fn the_check_finds_what_peers_would_refuse() {
     assert_eq!(refused(check(PeerRole::Agent, &ours, VALID.0 - 1)), CertificateRefusal::NotYetValid);
     let others = Authority::create("other", valid()).expect("an authority");
     assert_eq!(refused(check(PeerRole::Agent, &roots(&others), VALID.0)), CertificateRefusal::UnknownAuthority);
-    assert!(matches!(
+    assert_matches!(
         check(PeerRole::Node, &ours, VALID.0),
         Err(PkiError::WrongRole { expected: PeerRole::Node, found: PeerRole::Agent })
-    ));
+    );
 }
 
 #[test]
@@ -146,16 +147,16 @@ fn mismatched_files_are_refused_with_a_reason() {
     let one = authority.issue(peer(PeerRole::Node), valid()).expect("issued");
     let other = authority.issue(peer(PeerRole::Node), valid()).expect("issued");
     let from = |certificate: &str, key: &str| Identity::from_pem(certificate, key).expect_err("must be refused");
-    assert!(matches!(from(&one.certificate_pem, &other.key_pem), PkiError::KeyMismatch));
-    assert!(matches!(from("", &one.key_pem), PkiError::Pem { .. }));
-    assert!(matches!(from(&one.certificate_pem, "no key"), PkiError::Pem { .. }));
-    assert!(matches!(from(authority.certificate_pem(), &authority.key_pem), PkiError::NoIdentity));
+    assert_matches!(from(&one.certificate_pem, &other.key_pem), PkiError::KeyMismatch);
+    assert_matches!(from("", &one.key_pem), PkiError::Pem { .. });
+    assert_matches!(from(&one.certificate_pem, "no key"), PkiError::Pem { .. });
+    assert_matches!(from(authority.certificate_pem(), &authority.key_pem), PkiError::NoIdentity);
     let garbled = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-    assert!(matches!(from(garbled, &one.key_pem), PkiError::Malformed { .. }));
-    assert!(matches!(Roots::from_pem("nothing"), Err(PkiError::NoRoots)));
+    assert_matches!(from(garbled, &one.key_pem), PkiError::Malformed { .. });
+    assert_matches!(Roots::from_pem("nothing"), Err(PkiError::NoRoots));
     let swapped = Authority::from_pem(authority.certificate_pem(), &one.key_pem);
-    assert!(matches!(swapped.err(), Some(PkiError::KeyMismatch)));
-    assert!(matches!(Roots::load(Path::new("/nonexistent/ca.pem")), Err(PkiError::File { .. })));
+    assert_matches!(swapped.err(), Some(PkiError::KeyMismatch));
+    assert_matches!(Roots::load(Path::new("/nonexistent/ca.pem")), Err(PkiError::File { .. }));
 }
 
 #[test]
@@ -168,7 +169,7 @@ fn a_certificate_names_one_identity_only() {
     };
     let good = "holdfast://node/00000000-0000-0000-0000-000000000abc";
     assert_eq!(with(&["https://example.com/", good]).expect("one identity"), peer(PeerRole::Node));
-    assert!(matches!(with(&[good, good]), Err(PkiError::SeveralIdentities)));
+    assert_matches!(with(&[good, good]), Err(PkiError::SeveralIdentities));
     assert!(matches!(with(&["https://example.com/"]), Err(PkiError::NoIdentity)));
     assert!(matches!(with(&["holdfast://node/1"]), Err(PkiError::Identity(_))));
 }

@@ -1,5 +1,6 @@
 //! Two transports that sleep in threads of their own, as those of two processes do. A lost wake-up makes a test hang.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
@@ -48,7 +49,7 @@ impl End {
             let (timeout, started) = (if is_due { Duration::ZERO } else { HANGS }, Instant::now());
             let result = self.transport.sleep(&mut self.poll, &mut events, Some(timeout));
             // The end of an io_uring interrupts the thread that has made it.
-            assert!(matches!(result.map_err(|error| error.kind()), Ok(()) | Err(ErrorKind::Interrupted)));
+            assert_matches!(result.map_err(|error| error.kind()), Ok(()) | Err(ErrorKind::Interrupted));
             assert!(started.elapsed() < HANGS, "nothing happens any more");
             events.iter().for_each(|event| self.transport.on_ready(event, NOW));
         }
@@ -66,10 +67,10 @@ impl End {
             match self.next() {
                 TransportEvent::Frame { frame, .. } => {
                     // The last frame may arrive together with the end.
-                    assert!(matches!(
+                    assert_matches!(
                         self.transport.send(connection, Class::Data, frame),
                         Ok(()) | Err(SendError::Closed)
-                    ));
+                    );
                 }
                 TransportEvent::Closed { reason, .. } => return reason,
                 other => panic!("{other:?}"),
@@ -88,7 +89,7 @@ impl End {
                 self.transport.send(connection, Class::Data, frame.clone()).expect("space");
             }
             for expected in &sent {
-                assert!(matches!(self.next(), TransportEvent::Frame { frame, .. } if frame == *expected), "{round}");
+                assert_matches!(self.next(), TransportEvent::Frame { frame, .. } if frame == *expected, "{round}");
             }
         }
     }

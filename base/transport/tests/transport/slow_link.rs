@@ -1,5 +1,6 @@
 //! Two transports with a relay between them, whose rate is fixed because the time advances with the bytes that it passes.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -104,7 +105,7 @@ fn check_lingering() {
     link.net.transports[0].close(link.connection);
     link.run_until(|link| matches!(link.net.events[1].back(), Some(TransportEvent::Closed { .. })));
     assert_eq!(link.net.events[1].len(), LONG_FRAMES + 1);
-    assert!(matches!(link.net.events[1][LONG_FRAMES], TransportEvent::Closed { reason: CloseReason::Goodbye, .. }));
+    assert_matches!(link.net.events[1][LONG_FRAMES], TransportEvent::Closed { reason: CloseReason::Goodbye, .. });
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod siblings;
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -323,7 +324,7 @@ fn hostile_bytes_before_tls_end_that_connection_only() {
         raw.write_all(&noise).expect("the kernel accepts it");
         raw.shutdown(std::net::Shutdown::Write).expect("connected");
         let reason = net.next_closed(1);
-        assert!(matches!(reason, CloseReason::Tls { .. } | CloseReason::Vanished), "seed {seed}: {reason:?}");
+        assert_matches!(reason, CloseReason::Tls { .. } | CloseReason::Vanished, "seed {seed}: {reason:?}");
     }
     net.transports[0].send(client, Class::Data, frame(KIND, b"still here")).expect("open");
     assert_eq!(net.next_frame(1), frame(KIND, b"still here"));
@@ -484,7 +485,7 @@ fn a_peer_that_dies_is_noticed() {
     net.events.pop();
     let TransportEvent::Closed { connection, reason, .. } = net.next(0) else { panic!("an end was expected") };
     assert_eq!(connection, client);
-    assert!(matches!(reason, CloseReason::Vanished | CloseReason::Lost { .. }), "{reason:?}");
+    assert_matches!(reason, CloseReason::Vanished | CloseReason::Lost { .. });
     assert_eq!(net.transports[0].send(client, Class::Data, frame(KIND, b"")), Err(SendError::Closed));
     assert_eq!(net.transports[0].deadline(), None);
 }
@@ -677,8 +678,8 @@ fn hostile_bytes_on_a_unix_socket_are_refused() {
         raw.write_all(&noise).expect("the kernel accepts it");
         let reason = net.next_closed(0);
         match seed % 2 {
-            0 => assert!(matches!(reason, CloseReason::Frame(FrameError::MetaTooLong { .. })), "{reason:?}"),
-            _ => assert!(matches!(reason, CloseReason::Frame(_)), "{reason:?}"),
+            0 => assert_matches!(reason, CloseReason::Frame(FrameError::MetaTooLong { .. })),
+            _ => assert_matches!(reason, CloseReason::Frame(_)),
         }
         // The peer gets the hello and the reason, then the end.
         let mut reply = Vec::new();

@@ -355,7 +355,7 @@ fn a_keyspace_and_a_store_are_served_only_by_the_primary() {
     assert!(a.cluster.volume("config")["attachedTo"].as_str().is_some_and(|holder| holder.starts_with("mirror/db/")));
     assert!(a.cluster.volume("config")["reason"].is_null(), "a standby is reported as a volume without a server");
     wait_for("the servers of the second site have both", || {
-        let printed = |arguments: &[&str]| String::from_utf8_lossy(&b.cluster.run(arguments).stdout).into_owned();
+        let printed = |arguments: &[&str]| String::from_utf8_lossy_owned(b.cluster.run(arguments).stdout);
         let (buckets, keyspace) =
             (printed(&["s3", "bucket", "list", "files"]), printed(&["keyspace", "get", "config", "--json"]));
         (buckets.contains("photos") && buckets.contains("videos") && keyspace.contains(r#""state": "ready""#))

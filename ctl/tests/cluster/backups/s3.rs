@@ -58,7 +58,7 @@ impl Server {
         curl.args(["--silent", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "user:secret"]);
         curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--request", method]).args(more);
         let output = curl.arg(format!("http://{}/{path}", self.address)).output().expect("curl runs");
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     }
 
     pub fn create_bucket_with_locks(&self, name: &str) {

@@ -12,7 +12,7 @@ fn configure(command: &str) -> String {
     let (program, arguments) = command.split_once(' ').expect("the command has arguments");
     let output = Command::new(program).args(arguments.split(' ')).output().expect("iproute2 is installed");
     assert!(output.status.success(), "{command}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 fn enter_new_network() {

@@ -92,7 +92,7 @@ fn a_revert_that_fills_the_disk_keeps_users_away_until_it_is_cancelled_or_comple
 
     advice_for(Reason::RevertFailed, &attempt(cluster, "volume revert v good"), "holdfast volume revert v --cancel");
     // This attempt repeats the request for its snapshot, whose reservation must not make the writes wait.
-    let printed = String::from_utf8_lossy(&attempt(cluster, "volume revert v good").stderr).into_owned();
+    let printed = String::from_utf8_lossy_owned(attempt(cluster, "volume revert v good").stderr);
     assert!(printed.contains("no space left") || printed.contains("are full"), "{printed}");
     for command in
         ["attach v --nbd-socket s --take-over", "snapshot create v torn", "snapshot delete v good", "volume fence v"]

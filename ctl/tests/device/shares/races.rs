@@ -1,5 +1,6 @@
 //! Hosts that use one name or one file at the same time, without any lock.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::thread;
@@ -27,10 +28,10 @@ fn a_name_opens_while_others_replace_or_remove_its_file_needs_root_needs_fuse() 
             scope.spawn(move || {
                 for _ in 0..ROUNDS {
                     File::create(&path).unwrap();
-                    assert!(matches!(
+                    assert_matches!(
                         fs::remove_file(&path).map_err(|error| error.kind()),
                         Ok(()) | Err(ErrorKind::NotFound)
-                    ));
+                    );
                 }
             });
         }

@@ -1,5 +1,6 @@
 //! A pool of servers, of which one holds the share.
 
+use std::assert_matches;
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
 use std::thread;
@@ -38,7 +39,7 @@ fn a_frozen_server_is_replaced_and_answers_nothing_old_when_it_thaws_needs_root_
     written.unwrap();
     assert_eq!(read.unwrap().unwrap(), "a new one");
     assert!(frozen.iter().all(|process| process.pid != share.server().pid));
-    assert!(matches!(File::open(requested).unwrap().try_lock(), Err(TryLockError::WouldBlock)));
+    assert_matches!(File::open(requested).unwrap().try_lock(), Err(TryLockError::WouldBlock));
 
     // A server that is asked to end hands the share over.
     let (inode, mut leaving) = (fs::metadata(&here).unwrap().ino(), share.host_of_server());

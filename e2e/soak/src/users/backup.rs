@@ -48,7 +48,7 @@ impl Store for BackedUpDevice {
         self.home.holdfast(&format!("backup restore {backup} --to {path} {store}"))?;
         let image = fs::read(&path)?;
         fs::remove_file(path)?;
-        let strides = image.chunks_exact(STRIDE_BYTES as usize).take(ITEMS as usize);
+        let strides = image.as_chunks::<{ STRIDE_BYTES as usize }>().0.iter().take(ITEMS as usize);
         Ok(strides.map(|stride| &stride[..ITEM_BYTES]).collect::<Vec<_>>().concat())
     }
 

@@ -40,6 +40,7 @@ impl Target {
         roots.add(CertificateDer::from_pem_file(trusted.join("ca.crt"))?)?;
         let (certificate, key) =
             (CertificateDer::from_pem_file(own.join("tls.crt"))?, PrivateKeyDer::from_pem_file(own.join("tls.key"))?);
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange; CONTRIBUTING.md says why it is used")]
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
         let mut config = builder.with_client_auth_cert(vec![certificate], key)?;

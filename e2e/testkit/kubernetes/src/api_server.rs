@@ -4,7 +4,6 @@
 //! Its functions name a kind by its plural, and an object as `NAME` or `NAMESPACE/NAME`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kube::client::Body;
@@ -113,7 +112,7 @@ impl ApiServer {
         let server = self.clone();
         let answer = move |request| {
             let server = server.clone();
-            async move { Ok::<_, Infallible>(server.answer(request).await) }
+            async move { Ok::<_, !>(server.answer(request).await) }
         };
         kube::Client::new(tower::service_fn(answer), "default")
     }

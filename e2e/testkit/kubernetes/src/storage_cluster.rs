@@ -376,7 +376,7 @@ impl<const NUMBER: usize> NamedService for Service<NUMBER> {
 
 impl<const NUMBER: usize> tower::Service<Request<Body>> for Service<NUMBER> {
     type Response = Response<Body>;
-    type Error = std::convert::Infallible;
+    type Error = !;
     type Future = futures::future::BoxFuture<'static, Result<Response<Body>, Self::Error>>;
 
     fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {

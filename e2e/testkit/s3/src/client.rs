@@ -38,6 +38,7 @@ impl Client {
     pub fn new(urls: Vec<String>, key_id: &str, secret: &str, authority: &str) -> Result<Client> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority.as_bytes()).flatten());
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange; CONTRIBUTING.md says why it is used")]
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
         // A gateway does not read a body while it waits for memory, which may take longer than reqwest's 30 s.

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 fn names(count: usize) -> Vec<String> {
@@ -102,12 +104,9 @@ fn a_cluster_has_one_three_or_five_initial_members_and_the_others_join() {
 fn no_cluster_is_created_before_every_member_has_answered() {
     let mut members = reported([empty(0), silent(), empty(2)]);
     let step = next(&names(3), &members, None);
-    assert!(
-        matches!(&step, Step::Wait { silent, why } if silent == &["m-1"] && why.contains("no address")),
-        "{step:?}"
-    );
+    assert_matches!(&step, Step::Wait { silent, why } if silent == &["m-1"] && why.contains("no address"));
     members.remove("m-1");
-    assert!(matches!(next(&names(3), &members, None), Step::Wait { .. }));
+    assert_matches!(next(&names(3), &members, None), Step::Wait { .. });
 }
 
 #[test]
@@ -139,8 +138,8 @@ fn the_bootstrap_continues_with_the_others_while_one_member_is_silent() {
     world.step(false);
     world.members.insert("m-0".into(), silent());
     assert_eq!(world.step(false), Step::Bootstrap { names: vec!["m-1".into(), "m-2".into()] });
-    assert!(matches!(world.step(false), Step::RecordBootstrapped { .. }));
-    assert!(matches!(world.step(false), Step::Wait { .. }));
+    assert_matches!(world.step(false), Step::RecordBootstrapped { .. });
+    assert_matches!(world.step(false), Step::Wait { .. });
     world.members.insert("m-0".into(), empty(0));
     assert_eq!(world.step(false), Step::Bootstrap { names: vec!["m-0".into()] });
 }
@@ -168,7 +167,7 @@ fn disks_of_another_cluster_are_never_touched() {
         (reported([empty(0), empty(0), empty(2)]), None, Reason::SameIdentity),
     ] {
         let step = next(&names(3), &members, record);
-        assert!(matches!(&step, Step::Stuck { reason: actual_reason, .. } if *actual_reason == reason), "{step:?}");
+        assert_matches!(&step, Step::Stuck { reason: actual_reason, .. } if *actual_reason == reason);
     }
 }
 

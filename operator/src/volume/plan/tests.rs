@@ -1,5 +1,7 @@
 //! Examples of the plan; `scripts` has whole lives of volumes.
 
+use std::assert_matches;
+
 use super::*;
 
 mod scripts;
@@ -36,8 +38,8 @@ const KNOWN: &str = "status: {volumeId: a}";
 fn a_new_volume_is_created_and_a_known_one_never_again() {
     assert_eq!(step("", false, None), Step::Create);
     assert_eq!(step("", false, Some(&ready_volume("a"))), Step::Idle, "created, but not in the status yet");
-    assert!(matches!(step(KNOWN, false, None), Step::Stuck { reason: Reason::VolumeLost, .. }));
-    assert!(matches!(step(KNOWN, false, Some(&ready_volume("b"))), Step::Stuck { reason: Reason::AnotherVolume, .. }));
+    assert_matches!(step(KNOWN, false, None), Step::Stuck { reason: Reason::VolumeLost, .. });
+    assert_matches!(step(KNOWN, false, Some(&ready_volume("b"))), Step::Stuck { reason: Reason::AnotherVolume, .. });
 }
 
 #[test]
@@ -65,7 +67,7 @@ fn an_adopted_volume_is_never_created() {
     let mut adopted = object("");
     adopted.metadata.annotations = Some([(ADOPTED.to_owned(), "a".to_owned())].into());
     let desired = desired(&adopted, 3).unwrap();
-    assert!(matches!(next(&desired, KEPT, None), Step::Stuck { reason: Reason::VolumeLost, .. }));
+    assert_matches!(next(&desired, KEPT, None), Step::Stuck { reason: Reason::VolumeLost, .. });
     let mut odd = ready_volume("a");
     odd.logical_block_bytes = 512;
     odd.replicas_wanted = 1;
@@ -84,7 +86,7 @@ fn a_volume_grows_and_an_impossible_change_is_reported() {
     other.replicas_wanted = 2;
     assert_eq!(step("", false, Some(&other)), Step::Idle, "the default may have changed since");
     other.logical_block_bytes = 512;
-    assert!(matches!(step("", false, Some(&other)), Step::Stuck { reason: Reason::AlreadyExists, .. }));
+    assert_matches!(step("", false, Some(&other)), Step::Stuck { reason: Reason::AlreadyExists, .. });
 }
 
 #[test]
@@ -96,7 +98,7 @@ fn replicas_are_changed_only_of_the_objects_own_volume() {
     };
     assert_eq!(requested(2, KNOWN), Step::SetReplicas { volume_id: "a".into(), replicas: 2 });
     assert_eq!(requested(3, KNOWN), Step::Idle);
-    assert!(matches!(requested(2, ""), Step::Stuck { reason: Reason::AlreadyExists, .. }));
+    assert_matches!(requested(2, ""), Step::Stuck { reason: Reason::AlreadyExists, .. });
 }
 
 #[test]
@@ -112,7 +114,7 @@ fn limits_are_changed_only_if_the_object_sets_some() {
     volume.limits = Some(limits);
     assert_eq!(next(&limited, &volume), Step::Idle);
     limited.spec.qos = Some(Qos::default());
-    assert!(matches!(next(&limited, &volume), Step::SetLimits { .. }), "all limits are removed");
+    assert_matches!(next(&limited, &volume), Step::SetLimits { .. }, "all limits are removed");
     volume.limits = None;
     assert_eq!(next(&limited, &volume), Step::Idle);
     limited.spec.qos = Some(Qos { max_read_bps: Some(Quantity("fast".into())), ..Qos::default() });
@@ -132,7 +134,7 @@ fn data_is_deleted_by_identifier_and_never_while_attached() {
     let mut attached = ready_volume("a");
     attached.attached_to = "worker-1".into();
     let blocked = step(KNOWN, true, Some(&attached));
-    assert!(matches!(&blocked, Step::Blocked { message, .. } if message.contains("worker-1")), "{blocked:?}");
+    assert_matches!(&blocked, Step::Blocked { message, .. } if message.contains("worker-1"));
     attached.state = v1::VolumeState::Deleting.into();
     assert_eq!(step(KNOWN, true, Some(&attached)), Step::Delete { volume: "a".into() });
 }
@@ -199,14 +201,14 @@ fn a_new_object_does_not_adopt_a_volume_that_is_being_deleted() {
     leaving.state = v1::VolumeState::Deleting.into();
     assert!(is_anothers_end(&new(""), &leaving));
     assert!(!is_anothers_end(&new(KNOWN), &leaving));
-    assert!(matches!(step(KNOWN, false, Some(&leaving)), Step::Stuck { reason: Reason::Deleted, .. }));
+    assert_matches!(step(KNOWN, false, Some(&leaving)), Step::Stuck { reason: Reason::Deleted, .. });
 }
 
 #[test]
 fn a_volume_is_deleted_only_if_it_is_known_to_have_no_snapshots() {
     let mut kept = ready_volume("a");
     kept.snapshots = vec![v1::Snapshot::default()];
-    assert!(matches!(step(KNOWN, true, Some(&kept)), Step::Blocked { reason: Reason::HasSnapshots, .. }));
+    assert_matches!(step(KNOWN, true, Some(&kept)), Step::Blocked { reason: Reason::HasSnapshots, .. });
     kept.state = v1::VolumeState::Deleting.into();
     assert_eq!(step(KNOWN, true, Some(&kept)), Step::Delete { volume: "a".into() }, "it is being deleted already");
 
@@ -215,7 +217,7 @@ fn a_volume_is_deleted_only_if_it_is_known_to_have_no_snapshots() {
         |condition: v1::ReplicaCondition| v1::ReplicaStatus { condition: condition.into(), ..Default::default() };
     silent.replicas =
         vec![with_condition(v1::ReplicaCondition::Lost), with_condition(v1::ReplicaCondition::Unreachable)];
-    assert!(matches!(step(KNOWN, true, Some(&silent)), Step::Blocked { reason: Reason::NoLeader, .. }));
+    assert_matches!(step(KNOWN, true, Some(&silent)), Step::Blocked { reason: Reason::NoLeader, .. });
     silent.replicas = vec![with_condition(v1::ReplicaCondition::Lost)];
     assert_eq!(step(KNOWN, true, Some(&silent)), Step::Delete { volume: "a".into() }, "all replicas are lost");
     silent.replicas = vec![with_condition(v1::ReplicaCondition::Creating)];
@@ -257,7 +259,7 @@ fn a_volume_without_a_key_never_passes_as_the_encrypted_one() {
     let mut encrypted = object("");
     encrypted.spec.encryption = Some(holdfast_crds::KeyProvider::Secret);
     let step = |volume| next(&desired(&encrypted, 3).unwrap(), KEPT, Some(&volume));
-    assert!(matches!(step(ready_volume("a")), Step::Stuck { reason: Reason::AlreadyExists, .. }));
+    assert_matches!(step(ready_volume("a")), Step::Stuck { reason: Reason::AlreadyExists, .. });
     assert_eq!(step(v1::Volume { wrapped_key: "k".into(), ..ready_volume("a") }), Step::Idle);
 }
 
@@ -266,5 +268,5 @@ fn a_share_without_a_server_is_deleted_only_if_no_node_had_it() {
     let share = v1::Volume { unserved: Some(v1::Reason::default()), leader_node_id: "n".into(), ..ready_volume("a") };
     assert_eq!(step(KNOWN, true, Some(&share)), Step::Delete { volume: "a".into() });
     let attached = "status: {volumeId: a, attachment: {node: worker, epoch: 1}}";
-    assert!(matches!(step(attached, true, Some(&share)), Step::Blocked { reason: Reason::Attached, .. }));
+    assert_matches!(step(attached, true, Some(&share)), Step::Blocked { reason: Reason::Attached, .. });
 }

@@ -207,7 +207,8 @@ impl LimitedRows<'_> {
     /// `None`: the request has reached the limit.
     fn attempt<T>(view: &View, limit: Limit, run: impl Fn(&dyn Rows) -> Result<T, Error>) -> Option<Result<T, Error>> {
         let rows = LimitedRows { view, limit, count: Cell::new(0), has_failed: Cell::new(false) };
-        Some(run(&rows)).filter(|_| !rows.has_failed.get())
+        let result = run(&rows);
+        (!rows.has_failed.get()).then_some(result)
     }
 
     fn add(&self, bytes: usize) -> Result<(), ReadError> {

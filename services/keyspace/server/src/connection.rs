@@ -1,6 +1,5 @@
 //! One connection of a client: TLS, and HTTP/2 or HTTP/1.1.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -97,7 +96,7 @@ async fn serve_http1(
 ) -> hyper::Result<()> {
     let service = service_fn(|request: Request<Incoming>| {
         let request = request.map(|body| body.into_data_stream().map_err(cut_off).boxed());
-        http::answer(Arc::clone(session), request).map(Ok::<_, Infallible>).boxed()
+        http::answer(Arc::clone(session), request).map(Ok::<_, !>).boxed()
     });
     let mut connection = std::pin::pin!(
         http1::Builder::new().max_buf_size(HTTP1_BUFFER_BYTES).serve_connection(TokioIo::new(stream), service)

@@ -166,7 +166,7 @@ impl Endpoint {
         tokio::select! {
             Err(error) = calls.running => Err(error),
             Err(error) = renewals.running => Err(error),
-            never = calls.link.report(&self.connections) => match never {},
+            never = calls.link.report(&self.connections) => never,
         }
     }
 }

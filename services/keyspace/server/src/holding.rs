@@ -1,6 +1,5 @@
 //! Opens a keyspace that this server holds, and keeps it open.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -24,7 +23,7 @@ const INDEX: Config = Config {
 /// Ends the calls of the keyspace, however its task ends.
 struct Closing(Arc<Keyspace>);
 
-pub(crate) async fn hold(attached: Attached<'_, Keyspace>, endpoint: &Endpoint) -> Result<Infallible> {
+pub(crate) async fn hold(attached: Attached<'_, Keyspace>, endpoint: &Endpoint) -> Result<!> {
     let cache = endpoint.resources.cache.clone();
     let index = Index::open(Arc::clone(&attached.handle) as _, INDEX, cache).await.context("open its index")?;
     let keyspace = Arc::new(Keyspace::new(&attached, index, &endpoint.resources, Arc::clone(&endpoint.connections)));
@@ -43,7 +42,7 @@ pub(crate) async fn hold(attached: Attached<'_, Keyspace>, endpoint: &Endpoint) 
     let of_journal = Arc::clone(&keyspace);
     journal.spawn(async move { of_journal.index.run(|| of_journal.are_disks_full()).await }.in_current_span());
     tokio::select! {
-        Some(ended) = journal.join_next() => Ok(ended??),
+        Some(ended) = journal.join_next() => ended?.map_err(anyhow::Error::from),
         cause = keyspace.failure() => Err(anyhow::Error::msg(cause)),
         ended = serving => ended,
     }

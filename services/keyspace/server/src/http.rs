@@ -1,6 +1,5 @@
 //! One request of HTTP: a call in gRPC or in JSON, or one of etcd's pages.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -41,7 +40,7 @@ const PROBES: [&str; 7] = [
     "/readyz/serializable_read",
 ];
 
-pub(crate) type Body = Either<Full<Bytes>, StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
+pub(crate) type Body = Either<Full<Bytes>, StreamBody<BoxStream<'static, Result<Frame<Bytes>, !>>>>;
 
 /// Turns the batches of one call into its body.
 struct Responder {

@@ -18,7 +18,7 @@ pub(crate) fn issue(key: &hmac::Key, user: &str, auth_revision: u64, now: Durati
 pub(crate) fn verify(key: &hmac::Key, token: &[u8], now: Duration) -> Caller {
     let verified = || {
         let token = std::str::from_utf8(token).ok()?;
-        let (claims, signature) = token.strip_prefix("Bearer ").unwrap_or(token).rsplit_once('.')?;
+        let (claims, signature) = token.trim_prefix("Bearer ").rsplit_once('.')?;
         hmac::verify(key, claims.as_bytes(), &BASE64.decode(signature).ok()?).ok()?;
         let mut fields = claims.split('.');
         fields.next()?.parse::<u64>().ok().filter(|expiry| now.as_secs() < *expiry)?;

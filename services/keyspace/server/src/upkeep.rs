@@ -1,6 +1,5 @@
 //! What a holder does by itself: it notifies watchers, ends leases, and frees the space of compacted history.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,7 +71,7 @@ pub(crate) async fn begin(client: &Client) -> Result<()> {
 }
 
 /// Each job is a task, so that one that reads for long delays no other.
-pub(crate) async fn run(client: &Client) -> Result<Infallible> {
+pub(crate) async fn run(client: &Client) -> Result<!> {
     let mut jobs = JoinSet::new();
     jobs.spawn(repeat(client.clone(), notify_watchers).in_current_span());
     jobs.spawn(repeat(client.clone(), end_leases).in_current_span());
@@ -85,7 +84,7 @@ pub(crate) async fn run(client: &Client) -> Result<Infallible> {
 }
 
 /// A job that has timed out begins again: the handle decides when the volume counts as lost.
-async fn repeat<F: Future<Output = Result<Infallible, Error>>>(client: Client, job: impl Fn(Client) -> F) -> Error {
+async fn repeat<F: Future<Output = Result<!, Error>>>(client: Client, job: impl Fn(Client) -> F) -> Error {
     loop {
         match job(client.clone()).await {
             Err(Error::Timeout) => {}
@@ -94,7 +93,7 @@ async fn repeat<F: Future<Output = Result<Infallible, Error>>>(client: Client, j
     }
 }
 
-async fn notify_watchers(client: Client) -> Result<Infallible, Error> {
+async fn notify_watchers(client: Client) -> Result<!, Error> {
     let keyspace = &client.keyspace;
     loop {
         let sequence = keyspace.index.durable_sequence();
@@ -120,7 +119,7 @@ async fn notify_watchers(client: Client) -> Result<Infallible, Error> {
 }
 
 /// The time of the leases passes only while clients could renew them.
-async fn end_leases(client: Client) -> Result<Infallible, Error> {
+async fn end_leases(client: Client) -> Result<!, Error> {
     let keyspace = &client.keyspace;
     let mut checked_at = clock::now();
     loop {
@@ -165,7 +164,7 @@ fn counted_despite_stall(pause: Duration) -> Duration {
     (pause / 2).max(pause.min(STALL_FROM / 2))
 }
 
-async fn sweep(client: Client) -> Result<Infallible, Error> {
+async fn sweep(client: Client) -> Result<!, Error> {
     let keyspace = &client.keyspace;
     let mut swept = 0;
     // An earlier version may have left the keyspace full of its last deletions.
@@ -186,7 +185,7 @@ async fn sweep(client: Client) -> Result<Infallible, Error> {
     }
 }
 
-async fn compact_by_age(client: Client) -> Result<Infallible, Error> {
+async fn compact_by_age(client: Client) -> Result<!, Error> {
     loop {
         let seconds = client.keyspace.settings().values.history_seconds;
         if seconds > 0 {
@@ -200,7 +199,7 @@ async fn compact_by_age(client: Client) -> Result<Infallible, Error> {
     }
 }
 
-async fn clear_read_cache(client: Client) -> Result<Infallible, Error> {
+async fn clear_read_cache(client: Client) -> Result<!, Error> {
     loop {
         sleep(READ_CACHE_CLEARED_EVERY).await;
         client.keyspace.read_cache.clear();
@@ -208,7 +207,7 @@ async fn clear_read_cache(client: Client) -> Result<Infallible, Error> {
 }
 
 /// Checkpoints free memory without a call, and watchers fill the read cache.
-async fn count_memory(client: Client) -> Result<Infallible, Error> {
+async fn count_memory(client: Client) -> Result<!, Error> {
     let keyspace = &client.keyspace;
     loop {
         let sequence = keyspace.index.durable_sequence();
@@ -219,7 +218,7 @@ async fn count_memory(client: Client) -> Result<Infallible, Error> {
     }
 }
 
-async fn follow_mirror(client: Client) -> Result<Infallible, Error> {
+async fn follow_mirror(client: Client) -> Result<!, Error> {
     let keyspace = &client.keyspace;
     let mut pool = keyspace.pool.clone();
     loop {

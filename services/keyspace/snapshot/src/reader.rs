@@ -138,6 +138,7 @@ fn read_meta(file: &File, offset: u64) -> Option<(u64, u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write as _;
 
     use super::*;
@@ -181,10 +182,10 @@ mod tests {
     #[test]
     fn a_file_that_is_cut_changed_or_something_else_is_refused_by_name() {
         let mut bytes = written(&rows(20));
-        assert!(matches!(read(&bytes[..bytes.len() - 32]), Err(ReadError::NoChecksum)));
-        assert!(matches!(read(b"apiVersion: v1\n"), Err(ReadError::Foreign)));
+        assert_matches!(read(&bytes[..bytes.len() - 32]), Err(ReadError::NoChecksum));
+        assert_matches!(read(b"apiVersion: v1\n"), Err(ReadError::Foreign));
         bytes[20_000] ^= 1;
-        assert!(matches!(read(&bytes), Err(ReadError::Checksum)));
+        assert_matches!(read(&bytes), Err(ReadError::Checksum));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! What the holder of an index does by itself. Each step is one transaction, so a successor continues wherever it has stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +50,7 @@ impl Presence {
 }
 
 /// Runs for as long as this server holds the index. `holders` reaches only this opening of it.
-pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Presence) -> Infallible {
+pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Presence) -> ! {
     let client = &Client::for_compaction(holders, store_id);
     let link = &client.reader.link;
     let skipped = &Mutex::new(BTreeSet::new());
@@ -71,7 +70,7 @@ pub async fn keep_up(holders: Arc<dyn Holders>, store_id: u128, presence: &Prese
 }
 
 /// `step` returns whether there is more to do at once.
-async fn repeat<F: Future<Output = Result<bool>>>(job: &str, step: impl Fn() -> F) -> Infallible {
+async fn repeat<F: Future<Output = Result<bool>>>(job: &str, step: impl Fn() -> F) -> ! {
     let mut pause = TICK;
     loop {
         match step().await {

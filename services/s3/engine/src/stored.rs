@@ -499,7 +499,7 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     if let Ok(bytes) = postcard::to_slice(value, &mut buffer) {
         return bytes.to_vec();
     }
-    postcard::to_allocvec(value).expect("every sequence has a length")
+    postcard::to_vec(value).expect("every sequence has a length")
 }
 
 /// Bytes that follow the value are ignored.

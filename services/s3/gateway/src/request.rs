@@ -187,7 +187,7 @@ impl Request<'_> {
 /// `bucket`: the one that the host names.
 pub fn name_in(path: &str, bucket: Option<&str>) -> Result<Name> {
     let path = percent_decode_str(path).decode_utf8().map_err(|_| Code::InvalidURI.with("the path is not UTF-8"))?;
-    let path = path.strip_prefix('/').unwrap_or(&path);
+    let path = path.trim_prefix('/');
     let (bucket, key) = bucket.map_or_else(|| path.split_once('/').unwrap_or((path, "")), |bucket| (bucket, path));
     Code::InvalidBucketName.unless(!bucket.is_empty() || key.is_empty(), "the path begins with no bucket")?;
     Ok(Name { bucket: bucket.to_owned(), key: checked_key(key.to_owned())? })

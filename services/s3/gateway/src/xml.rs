@@ -33,7 +33,7 @@ impl Element {
         loop {
             let text = match reader.read_event().map_err(malformed)? {
                 Event::Start(start) if open.len() <= DEPTH_MAX && count < ELEMENTS_MAX => {
-                    let name = String::from_utf8_lossy(start.local_name().as_ref()).into_owned();
+                    let name = start.local_name().as_ref().to_owned();
                     open.push(Element { name, ..Element::default() });
                     count += 1;
                     continue;
@@ -43,13 +43,11 @@ impl Element {
                     open.last_mut().expect("the document is left").children.extend(closed);
                     continue;
                 }
-                Event::Text(text) => text.xml10_content().map_err(malformed)?,
-                Event::CData(text) => text.xml10_content().map_err(malformed)?,
+                Event::Text(text) => text.xml10_content(),
+                Event::CData(text) => text.xml10_content(),
                 Event::GeneralRef(name) => match name.resolve_char_ref().map_err(malformed)? {
                     Some(character) => character.to_string().into(),
-                    None => resolve_xml_entity(&name.decode().map_err(malformed)?)
-                        .ok_or_else(|| malformed("unknown entity"))?
-                        .into(),
+                    None => resolve_xml_entity(&name).ok_or_else(|| malformed("unknown entity"))?.into(),
                 },
                 Event::Decl(_) | Event::Comment(_) => continue,
                 Event::Eof if open.len() == 1 && open[0].children.len() == 1 => return Ok(open[0].children.remove(0)),

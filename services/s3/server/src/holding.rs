@@ -1,6 +1,5 @@
 //! Opens a volume that this server holds, and keeps it open.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,13 +25,13 @@ const SUFFICIENT_SERVERS: usize = 3;
 /// With fewer, an earlier server that restarts or is paused has this long to return.
 const ABSENT_SERVERS_AWAITED_FOR: Duration = Duration::from_secs(300);
 
-pub(crate) async fn hold_data(attached: Attached<'_, Held>) -> Result<Infallible> {
+pub(crate) async fn hold_data(attached: Attached<'_, Held>) -> Result<!> {
     let volume = DataVolume::open(Arc::clone(&attached.handle) as _).await.map_err(anyhow::Error::msg)?;
     attached.publish(Arc::new(Held::Data(Arc::new(volume))));
     Err(attached.handle.fenced().await.into())
 }
 
-pub(crate) async fn hold_index(routes: StoreRoutes, attached: Attached<'_, Held>) -> Result<Infallible> {
+pub(crate) async fn hold_index(routes: StoreRoutes, attached: Attached<'_, Held>) -> Result<!> {
     let process = &routes.process;
     let cache = process.service.index_cache.clone();
     let index = Arc::new(HeldIndex::open(&routes.store, &attached, cache).await.context("open its index")?);
@@ -66,12 +65,12 @@ pub(crate) async fn hold_index(routes: StoreRoutes, attached: Attached<'_, Held>
     tasks.spawn(
         upgrade_format(Arc::clone(process), Client::new(Arc::clone(&holders), store_id, None)).in_current_span(),
     );
-    tasks.spawn(async move { Ok(keep_up(holders, store_id, &index.presence).await) }.in_current_span());
+    tasks.spawn(async move { keep_up(holders, store_id, &index.presence).await }.in_current_span());
     tasks.join_next().await.expect("there are tasks")?
 }
 
 /// The store keeps the former format while a server needs that to take it over.
-async fn upgrade_format(process: Arc<Process>, client: Client) -> Result<Infallible> {
+async fn upgrade_format(process: Arc<Process>, client: Client) -> Result<!> {
     while !client.ask(&Caller::Server, GetStatus).await.is_ok_and(|status| status.extension.is_some()) {
         wait_for_update(|| updated_servers(&process)).await;
         match client.ask(&Caller::Server, UpgradeFormat).await {

@@ -1,6 +1,5 @@
 //! [`HeldIndex`]: runs calls on the index of a store.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -56,7 +55,7 @@ impl HeldIndex {
     }
 
     /// Writes the journal, until the index has to be opened again.
-    pub async fn run(&self) -> anyhow::Result<Infallible> {
+    pub async fn run(&self) -> anyhow::Result<!> {
         self.volume.run().await
     }
 

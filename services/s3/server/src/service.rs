@@ -1,6 +1,5 @@
 //! [`S3`]: how a server holds the volumes of S3 stores, and answers their clients.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -56,7 +55,7 @@ impl Service for S3 {
     type Gateway = SiteGateway;
     type Body = Body;
 
-    async fn hold(routes: StoreRoutes, part: u8, attached: Attached<'_, Held>) -> Result<Infallible> {
+    async fn hold(routes: StoreRoutes, part: u8, attached: Attached<'_, Held>) -> Result<!> {
         if part == 0 { holding::hold_index(routes, attached).await } else { holding::hold_data(attached).await }
     }
 

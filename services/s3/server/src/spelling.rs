@@ -1,8 +1,6 @@
 //! Spells the standard headers of responses as Amazon S3 does, since some clients compare their names exactly. All others stay
 //! in lower case, since other clients take the names of metadata as they arrive.
 
-use std::convert::Infallible;
-
 use hyper::http::Extensions;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
@@ -40,7 +38,7 @@ async fn parse_example() -> Extensions {
     let extensions = Mutex::new(Extensions::new());
     let service = service_fn(|request: hyper::Request<_>| {
         *extensions.lock() = request.into_parts().0.extensions;
-        std::future::ready(Ok::<_, Infallible>(hyper::Response::new(String::new())))
+        std::future::ready(Ok::<_, !>(hyper::Response::new(String::new())))
     });
     let stream = TokioIo::new(tokio::io::join(std::io::Cursor::new(example), tokio::io::sink()));
     let serving = Builder::new().preserve_header_case(true).half_close(true).serve_connection(stream, service);

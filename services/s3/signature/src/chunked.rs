@@ -84,7 +84,7 @@ impl ChunkDecoder {
 
     fn end_line(&mut self) -> Result<()> {
         let line = String::from_utf8(std::mem::take(&mut self.line)).map_err(|_| malformed())?;
-        let line = line.strip_suffix('\r').unwrap_or(&line);
+        let line = line.trim_suffix('\r');
         match self.state {
             State::Size => {
                 let (size, signature) = line.split_once(";chunk-signature=").unwrap_or((line, ""));

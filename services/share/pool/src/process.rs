@@ -2,7 +2,6 @@
 //!
 //! Its standard input is the socket at which agents connect, and its standard output a socket to the server.
 
-use std::convert::Infallible;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::os::fd::AsFd as _;
@@ -67,10 +66,7 @@ pub fn serve_files(files: &Files) -> Result<()> {
     Ok((&server).write_all(&line(&Report::Failed { message: format!("{error:#}"), fault }))?)
 }
 
-fn run(
-    Files { volume, dir, pki, check, repair, bytes_per_inode, .. }: &Files,
-    mut server: &UnixStream,
-) -> Result<Infallible> {
+fn run(Files { volume, dir, pki, check, repair, bytes_per_inode, .. }: &Files, mut server: &UnixStream) -> Result<!> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let ((orders, inbox), (size_sender, sizes), requests) = (inbox(), channel(), server.try_clone()?);
     thread::Builder::new().name("orders".into()).spawn(move || read_requests(requests, &orders, &size_sender))?;
@@ -108,7 +104,7 @@ fn run(
     thread::Builder::new().name("growth".into()).spawn(move || follow_size(device, size_bytes, &sizes, grow))?;
     let serving = Serving { tree, lease, volume: volume.as_u128(), listener, identity: identity(pki), inbox };
     // If the server has ended, the other thread ends this process.
-    Ok(serving.run(|status| drop(server.write_all(&line(&Report::Status(status)))))?)
+    serving.run(|status| drop(server.write_all(&line(&Report::Status(status))))).map_err(anyhow::Error::from)
 }
 
 /// Ends the process when the server has ended. The kernel's signal for that is forgotten as soon as a file is created for

@@ -1,7 +1,6 @@
 //! [`Directory`]: where agents ask for a share. Each share has a process with a port of its own, on some server.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
@@ -34,7 +33,7 @@ impl Directory {
     ///
     /// # Errors
     /// The host lacks a resource.
-    pub fn serve(&self, listener: TcpListener, identity: IdentityPaths) -> Result<Infallible, EndpointError> {
+    pub fn serve(&self, listener: TcpListener, identity: IdentityPaths) -> Result<!, EndpointError> {
         let (mut endpoint, _waker) = Endpoint::new(listener, identity)?;
         loop {
             for input in endpoint.receive()? {

@@ -1,7 +1,6 @@
 //! The threads of a server, and what they pass to each other.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -117,7 +116,7 @@ impl Serving {
     ///
     /// # Errors
     /// Why it has stopped.
-    pub fn run(self, report: impl FnMut(Status)) -> Result<Infallible, ServeError> {
+    pub fn run(self, report: impl FnMut(Status)) -> Result<!, ServeError> {
         let Serving { tree, lease, volume, listener, identity, inbox: Inbox(event_sender, events) } = self;
         let files = tree.files();
         let trimmer = tree.trimmer();
@@ -139,7 +138,7 @@ impl Serving {
 }
 
 impl Driver {
-    fn run(mut self, events: &Receiver<Event>, mut report: impl FnMut(Status)) -> Result<Infallible, ServeError> {
+    fn run(mut self, events: &Receiver<Event>, mut report: impl FnMut(Status)) -> Result<!, ServeError> {
         let mut next_second = self.lease.elapsed() + SECOND;
         loop {
             let deadline = self.server.deadline().map_or(next_second, |deadline| deadline.min(next_second));

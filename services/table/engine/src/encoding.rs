@@ -62,7 +62,9 @@ impl Visitor<'_> for BlobVisitor {
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::with_capacity(TYPICAL_BYTES)).expect("all sequences know their lengths")
+    let mut bytes = Vec::with_capacity(TYPICAL_BYTES);
+    postcard::to_extend(value, &mut bytes).expect("all sequences know their lengths");
+    bytes
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

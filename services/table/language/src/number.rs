@@ -148,7 +148,7 @@ impl FromStr for Number {
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let not_numeric = || Invalid(format!("The parameter cannot be converted to a numeric value: {text:.200}"));
-        let unsigned_text = text.strip_prefix(['+', '-']).unwrap_or(text);
+        let unsigned_text = text.trim_prefix(['+', '-']);
         let (mantissa, exponent) = unsigned_text.split_once(['e', 'E']).unwrap_or((unsigned_text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let exponent: i32 = exponent.parse().map_err(|_| not_numeric())?;

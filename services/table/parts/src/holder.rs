@@ -7,7 +7,6 @@ mod membership;
 mod upkeep;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -113,7 +112,7 @@ impl<S: Storage> HeldPart<S> {
     }
 
     /// Delivers its messages and keeps it up. Part 0 also directs the whole store.
-    pub async fn run(self: Arc<Self>) -> Infallible {
+    pub async fn run(self: Arc<Self>) -> ! {
         // Tasks of their own, since one that reads the volume blocks its thread.
         let mut tasks = JoinSet::new();
         for receiver in 0..PARTS_MAX as u8 {

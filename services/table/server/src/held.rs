@@ -1,6 +1,5 @@
 //! [`Held`]: a part that this server has open, and the tasks that keep it so.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ pub(crate) struct Held {
     pub key_change: Mutex<()>,
 }
 
-pub(crate) async fn hold(routes: StoreRoutes, number: u8, attached: Attached<'_, Held>) -> Result<Infallible> {
+pub(crate) async fn hold(routes: StoreRoutes, number: u8, attached: Attached<'_, Held>) -> Result<!> {
     let service = &routes.process.service;
     let volume =
         Arc::new(IndexedVolume::open(&attached, INDEX, service.index_cache.clone()).await.context("open its index")?);
@@ -47,7 +46,7 @@ pub(crate) async fn hold(routes: StoreRoutes, number: u8, attached: Attached<'_,
     };
     let held = Arc::new(Held { part: Arc::clone(&part), client: new_client(&routes)?, key_change: Mutex::default() });
     attached.publish(held);
-    tasks.spawn(async move { Ok(part.run().await) }.in_current_span());
+    tasks.spawn(async move { part.run().await }.in_current_span());
     if number == 0 {
         tasks.spawn(provide_settings(routes).in_current_span());
     }
@@ -59,7 +58,7 @@ pub(crate) async fn own_settings(client: &Client, first_part: VolumeId) -> Resul
     Ok(Stored::of(client.settings().await?.as_deref())?.filter(|stored| stored.belongs_to(first_part)))
 }
 
-async fn provide_settings(routes: StoreRoutes) -> Result<Infallible> {
+async fn provide_settings(routes: StoreRoutes) -> Result<!> {
     // An outdated answer would replace the authority of the store.
     let client = new_client_of_first_part(&routes)?;
     while let Err(error) = maybe_create_settings(&routes, &client).await {

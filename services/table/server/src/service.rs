@@ -1,6 +1,5 @@
 //! [`Tables`]: how a server holds the parts of table stores, and answers their clients.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -60,7 +59,7 @@ impl Service for Tables {
     type Gateway = Arc<StoreGateway>;
     type Body = Full<Bytes>;
 
-    async fn hold(routes: StoreRoutes, part: u8, attached: Attached<'_, Held>) -> Result<Infallible> {
+    async fn hold(routes: StoreRoutes, part: u8, attached: Attached<'_, Held>) -> Result<!> {
         held::hold(routes, part, attached).await
     }
 

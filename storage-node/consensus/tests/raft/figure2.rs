@@ -3,6 +3,7 @@
 //!
 //! Heartbeats are tested in `liveness`; election timeouts here are waits after the last promise to the leader's node.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_storage_node_consensus::{AppendResult, Effect, HardState, Message, MessageBody, Standing};
@@ -20,14 +21,14 @@ fn state_term_and_vote_are_durable_before_the_answer_section_5_1() {
     assert_eq!(sent, vec![], "nothing is sent before the vote is flushed");
     let sent = bench.flush();
     assert_eq!(bench.node.disk.hard_state, HardState { term: Term(1), vote: Some(replica(2)) });
-    assert!(matches!(sent[0].1.body, MessageBody::VoteReply { granted: true, .. }));
+    assert_matches!(sent[0].1.body, MessageBody::VoteReply { granted: true, .. });
 }
 
 #[test]
 fn append_entries_1_refuses_an_older_term_section_5_1() {
     let mut bench = Bench::new(&[1, 2, 3], &[1], 3);
     let (result, term) = bench.append(2, (1, 1), 1, entries(2, &[2])).expect("answered");
-    assert!(matches!(result, AppendResult::Mismatch { .. }));
+    assert_matches!(result, AppendResult::Mismatch { .. });
     assert_eq!(term, 3);
     assert_eq!(bench.terms(), [1]);
 }
@@ -37,7 +38,7 @@ fn append_entries_2_refuses_where_the_previous_entry_does_not_match_section_5_3(
     for (log, previous) in [(&[1, 1][..], (2, 2)), (&[1], (1, 2)), (&[], (1, 1))] {
         let mut bench = Bench::new(&[1, 2, 3], log, 2);
         let (result, _) = bench.append(2, previous, 0, entries(previous.1 + 1, &[2])).expect("answered");
-        assert!(matches!(result, AppendResult::Mismatch { rejected, .. } if rejected.0 == previous.1), "{result:?}");
+        assert_matches!(result, AppendResult::Mismatch { rejected, .. } if rejected.0 == previous.1);
         assert_eq!(bench.terms(), log);
     }
 }
@@ -265,8 +266,8 @@ fn leaders_3_send_missing_entries_from_next_on_section_5_3() {
         support: SupportEpoch::default(),
     };
     let sent = bench.hear(2, 2, body);
-    assert!(matches!(&sent[..], [(2, Message { body: MessageBody::Append { previous, entries, .. }, .. })]
-        if previous.index.0 == 1 && entries.len() == 1));
+    assert_matches!(&sent[..], [(2, Message { body: MessageBody::Append { previous, entries, .. }, .. })]
+        if previous.index.0 == 1 && entries.len() == 1);
     let peer = bench.node.raft.status().peers[0];
     assert_eq!((peer.next.0, peer.submitted.0), (3, 1));
     // A successful reply raises both indices.

@@ -1,6 +1,8 @@
 //! Which votes and acknowledgements count of a replica that may have forgotten earlier ones, one rule per test. The
 //! scripts in `testdata` show complete sequences.
 
+use std::assert_matches;
+
 use holdfast_storage_node_consensus::{AppendResult, Configuration, HardState, MessageBody, Standing};
 use holdfast_types::log::{LogIndex, Position, Term};
 use holdfast_types::support::SupportEpoch;
@@ -181,7 +183,7 @@ fn only_trusted_replicas_answer_inquiries() {
             message.term == Term(term)
                 && matches!(message.body, MessageBody::AppendReply { result: r, .. } if r == result)
         };
-        assert!(matches!(&sent[..], [(3, message)] if answers(message)), "{sent:?}");
+        assert_matches!(&sent[..], [(3, message)] if answers(message), "{sent:?}");
         assert_eq!(bench.node.raft.leader(), None);
     }
 }

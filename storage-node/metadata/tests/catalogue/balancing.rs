@@ -2,6 +2,8 @@
 
 mod model;
 
+use std::assert_matches;
+
 use holdfast_storage_node_metadata::balance::requests::check_removal;
 use holdfast_storage_node_metadata::catalogue::{DiskState, NodeState};
 use holdfast_storage_node_metadata::command::{SetDiskState, SetNodeState, SetOvercommit, SetVolumePolicy};
@@ -155,7 +157,7 @@ fn a_damaged_replica_or_a_stalled_disk_ends_the_move_of_its_volume() {
     let (mut model, volume) = during_a_move();
     let member = model.catalogue.placement(volume).unwrap().members.into_iter().find(|it| it.node == node(2)).unwrap();
     let command = upkeep::give_up(&model.catalogue, member.node, volume, member.replica);
-    assert!(matches!(command, Some(Command::CancelMove(_))), "{command:?}");
+    assert_matches!(command, Some(Command::CancelMove(_)));
     while let Some(command) = upkeep::leave_stalled_disk(&model.catalogue, disk(2), replica(1 << 40)) {
         model.apply(&command);
     }

@@ -1,6 +1,7 @@
 //! Storage nodes with several disks: replicas of a volume never share a storage node, and a disk's loss costs only what
 //! was on it.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use holdfast_storage_node_metadata::availability::groups_that_need;
@@ -179,10 +180,7 @@ fn replicas_never_share_a_node_and_use_its_disks_in_proportion() {
     let mut plane = Plane::new();
     let ids: Vec<ReplicaId> = (0..4).map(replica).collect();
     let refused = planner::plan_volume(&plane.catalogue, &spec(4), &[], &ids);
-    assert!(
-        matches!(refused, Err(PlanError::NoPlacement { have: 3, .. })),
-        "four disks are on three nodes: {refused:?}"
-    );
+    assert_matches!(refused, Err(PlanError::NoPlacement { have: 3, .. }), "four disks are on three nodes: {refused:?}");
     for number in 0..28 {
         let nodes: BTreeSet<NodeId> = plane.create(number).iter().map(|member| member.node).collect();
         assert_eq!(nodes.len(), 3, "volume {number}");
@@ -203,7 +201,7 @@ fn a_disk_replaces_only_the_one_with_its_number() {
     let beyond =
         RegisterDisk { disk: disk(12), node: node(0), capacity_bytes: GIB, only: true, number: NODE_DISKS_MAX };
     let outcome = plane.catalogue.preview(&Command::RegisterDisk(beyond));
-    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Refused(_));
 }
 
 #[test]
@@ -257,7 +255,7 @@ fn a_repair_does_not_wait_for_moves() {
     assert_eq!(plane.leave(SMALL), 1 + upkeep::REPLACEMENTS_MAX);
     plane.apply(&Command::SetDiskState(SetDiskState { disk: disk(20), state: DiskState::Failed }));
     let next = upkeep::next(&plane.catalogue, &Observations::default(), replica(3_000_000));
-    assert!(matches!(&next, Some(Command::ReplaceReplica(repair)) if repair.volume == volume(8)), "{next:?}");
+    assert_matches!(&next, Some(Command::ReplaceReplica(repair)) if repair.volume == volume(8));
 }
 
 #[test]

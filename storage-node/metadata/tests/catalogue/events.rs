@@ -1,6 +1,7 @@
 //! Nodes that fail, return or are removed while replicas are being created: the metadata leader's maintenance always
 //! finishes, and what cannot be repaired does not block the rest.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 #[cfg(debug_assertions)]
@@ -475,7 +476,7 @@ fn a_late_answer_does_not_count_as_the_record_of_a_new_key() {
     assert_eq!(noted(&plane), Some(1));
     assert_eq!(plane.apply(rewrap(1, key("second"))), Outcome::Unchanged);
     plane.create(2, &[0]);
-    assert!(matches!(plane.apply(rewrap(2, key("second"))), Outcome::Refused(_)), "it is not encrypted");
+    assert_matches!(plane.apply(rewrap(2, key("second"))), Outcome::Refused(_), "it is not encrypted");
 }
 
 #[test]
@@ -490,6 +491,6 @@ fn long_keys_count_against_the_limit_of_volumes() {
     let count = (2..6000).take_while(|number| create(*number, &long)).count() as u64;
     assert_eq!(count, 2976);
     assert!((count + 2..count + 5).any(|number| !create(number, &key("short"))));
-    assert!(matches!(plane.apply(rewrap(1, long)), Outcome::Refused(_)));
+    assert_matches!(plane.apply(rewrap(1, long)), Outcome::Refused(_));
     assert_eq!(plane.catalogue.volumes()[&volume(1)].key, Some(key("short")));
 }

@@ -1,6 +1,8 @@
 //! The encodings in logs, checkpoints and messages. These bytes never change: if a test here fails, a new version is
 //! needed, not new expectations.
 
+use std::assert_matches;
+
 use holdfast_storage_node_metadata::catalogue::{InitialMember, Member, Origin};
 use holdfast_storage_node_metadata::command::{
     COMMAND_BYTES_MAX, CreateVolume, DeleteVolume, ForgetVolume, ReplaceReplica, SetOvercommit, SetVolumeReplicas,
@@ -231,7 +233,7 @@ fn a_state_contains_the_overcommit_ratio_if_it_is_not_the_default() {
     assert!(bytes.contains(r#""generation":1},"overcommit_percent":150,"nodes":"#), "{bytes}");
     assert_eq!(Catalogue::decode_state(bytes.as_bytes()).expect("its own encoding"), catalogue);
     let hostile = bytes.replace(r#""overcommit_percent":150"#, r#""overcommit_percent":0"#);
-    assert!(matches!(Catalogue::decode_state(hostile.as_bytes()), Err(StateError::Spec(_))));
+    assert_matches!(Catalogue::decode_state(hostile.as_bytes()), Err(StateError::Spec(_)));
 }
 
 #[test]
@@ -241,19 +243,19 @@ fn inconsistent_states_are_refused_when_decoded() {
         assert!(good.contains(from));
         Catalogue::decode_state(good.replace(from, to).as_bytes()).expect_err("it is not a catalogue")
     };
-    assert!(matches!(decode(r#""version":1"#, r#""version":2"#), StateError::UnknownVersion { version: 2 }));
-    assert!(matches!(decode(r#""forgotten_at":0"#, r#""forgotten_at":1"#), StateError::Inconsistent { .. }));
+    assert_matches!(decode(r#""version":1"#, r#""version":2"#), StateError::UnknownVersion { version: 2 });
+    assert_matches!(decode(r#""forgotten_at":0"#, r#""forgotten_at":1"#), StateError::Inconsistent { .. });
     let elsewhere = (r#""nodes":{"11111111-1111"#, r#""nodes":{"11111111-1112"#);
-    assert!(matches!(decode(elsewhere.0, elsewhere.1), StateError::Inconsistent { .. }));
+    assert_matches!(decode(elsewhere.0, elsewhere.1), StateError::Inconsistent { .. });
     let disk = concat!(
         r#""disks":{"22222222-2222-2222-2222-222222222222":{"node":"11111111-1111-1111-1111-111111111111","#,
         r#""capacity_bytes":1,"free_bytes":2,"state":"active"}}"#
     );
-    assert!(matches!(decode(r#""disks":{}"#, disk), StateError::Inconsistent { .. }));
-    assert!(matches!(decode(r#""n:1""#, r#""n""#), StateError::Spec(_)));
-    assert!(matches!(decode(r#""disks":{}"#, r#""disks":{},"more":1"#), StateError::Malformed { .. }));
+    assert_matches!(decode(r#""disks":{}"#, disk), StateError::Inconsistent { .. });
+    assert_matches!(decode(r#""n:1""#, r#""n""#), StateError::Spec(_));
+    assert_matches!(decode(r#""disks":{}"#, r#""disks":{},"more":1"#), StateError::Malformed { .. });
     let long = vec![b' '; STATE_BYTES_MAX + 1];
-    assert!(matches!(Catalogue::decode_state(&long), Err(StateError::TooLarge { .. })));
+    assert_matches!(Catalogue::decode_state(&long), Err(StateError::TooLarge { .. }));
 }
 
 #[test]
@@ -281,16 +283,16 @@ fn hostile_control_messages_are_refused() {
         assert!(good.contains(from));
         Control::decode(good.replace(from, to).as_bytes()).expect_err("it is not a control message")
     };
-    assert!(matches!(decode(r#""version":1"#, r#""version":2"#), IntentError::UnknownVersion { version: 2 }));
-    assert!(matches!(decode(r#"3333/0"#, r#"3333/65536"#), IntentError::Malformed { .. }));
-    assert!(matches!(decode(r#"3333/0"#, r#"3333"#), IntentError::Malformed { .. }));
-    assert!(matches!(decode("create_replica", "make_coffee"), IntentError::Malformed { .. }));
+    assert_matches!(decode(r#""version":1"#, r#""version":2"#), IntentError::UnknownVersion { version: 2 });
+    assert_matches!(decode(r#"3333/0"#, r#"3333/65536"#), IntentError::Malformed { .. });
+    assert_matches!(decode(r#"3333/0"#, r#"3333"#), IntentError::Malformed { .. });
+    assert_matches!(decode("create_replica", "make_coffee"), IntentError::Malformed { .. });
     // The replica to create is an initial member on another node than the receiver.
-    assert!(matches!(decode(r#""node":"11111111-1111"#, r#""node":"11111111-1112"#), IntentError::Members));
+    assert_matches!(decode(r#""node":"11111111-1111"#, r#""node":"11111111-1112"#), IntentError::Members);
     let member = r#"["44444444-4444-4444-4444-444444444444","11111111-1111-1111-1111-111111111111"]"#;
-    assert!(matches!(decode(member, &format!("{member},{member}")), IntentError::Members));
+    assert_matches!(decode(member, &format!("{member},{member}")), IntentError::Members);
     let long = vec![b' '; INTENT_BYTES_MAX + 1];
-    assert!(matches!(Control::decode(&long), Err(IntentError::TooLarge { .. })));
+    assert_matches!(Control::decode(&long), Err(IntentError::TooLarge { .. }));
 }
 
 #[test]

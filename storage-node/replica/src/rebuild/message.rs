@@ -289,6 +289,8 @@ fn bounded(value: u64, max: u64) -> Result<u64, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use holdfast_types::log::LogIndex;
 
     use super::*;
@@ -369,7 +371,7 @@ mod tests {
         ];
         for message in beyond {
             let (meta, payload) = encode(&message);
-            assert!(matches!(decode(&meta, &payload), Err(DecodeError::Bound { .. })), "{message:?}");
+            assert_matches!(decode(&meta, &payload), Err(DecodeError::Bound { .. }), "{message:?}");
         }
     }
 }

@@ -391,7 +391,7 @@ impl Receiver {
         if asked.is_none_or(|change| (change.index, change.present) != (slot.index, slot.present)) {
             return; // An answer to an earlier request, or a repeated one.
         }
-        let sums = slot.data.chunks_exact(BLOCK_BYTES).map(holdfast_types::block::checksum);
+        let sums = slot.data.as_chunks::<BLOCK_BYTES>().0.iter().map(|block| holdfast_types::block::checksum(block));
         if !sums.eq(slot.checksums.iter().copied()) {
             return; // Damaged in transit: it is requested again.
         }

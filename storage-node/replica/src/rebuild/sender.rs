@@ -197,13 +197,14 @@ impl Sender {
         let Ok(bytes) = result else { return self.unreadable() };
         let SlotChange { slot, index, present } = change;
         let mut data = BytesMut::with_capacity(present.count_ones() as usize * BLOCK_BYTES);
-        for (block, bytes) in bytes.chunks_exact(BLOCK_BYTES).enumerate() {
+        for (block, bytes) in bytes.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
             if present & (1 << block) != 0 {
                 data.extend_from_slice(bytes);
             }
         }
         let data = data.freeze();
-        let checksums = data.chunks_exact(BLOCK_BYTES).map(holdfast_types::block::checksum).collect();
+        let checksums =
+            data.as_chunks::<BLOCK_BYTES>().0.iter().map(|block| holdfast_types::block::checksum(block)).collect();
         self.progress.bytes_copied += data.len() as u64;
         let slot = InstalledSlot { slot, index, present, data, checksums };
         self.send(RebuildMessage::Slot { id: self.id, slot });

@@ -1,5 +1,7 @@
 //! What a leader remembers ends with its leadership, and does not reach its next one.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use holdfast_storage_node_consensus::{AppendResult, Message, MessageBody, Refusal};
 use holdfast_storage_node_replica::Change;
@@ -152,7 +154,7 @@ fn is_throttled_during_second_rebuild(is_second_leadership: bool) -> bool {
     let change = SlotChange { slot: 0, index: 1, present: 1 };
     on_rebuild_message(&mut single, RebuildMessage::AskSlot { id, change });
     single.process_pending();
-    assert!(matches!(single.sent_rebuild.last(), Some(RebuildMessage::Slot { .. })));
+    assert_matches!(single.sent_rebuild.last(), Some(RebuildMessage::Slot { .. }));
     is_throttled(&mut single)
 }
 

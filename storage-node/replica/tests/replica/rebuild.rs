@@ -536,7 +536,7 @@ fn a_second_rebuild_copies_only_what_changed_since() {
     run.finish();
     let first = std::mem::take(&mut run.copied);
     let before = run.sender.applied;
-    let data = Checksums::from_slice(&[holdfast_types::block::checksum(&[9; BLOCK_BYTES])]);
+    let data = Checksums::from([holdfast_types::block::checksum(&[9; BLOCK_BYTES])]);
     let write = Mutation::Write { first_block: 5, data: vec![9; BLOCK_BYTES].into(), checksums: data };
     run.sender.apply(write);
     run.finish();
@@ -577,7 +577,7 @@ fn a_lagging_replica_with_lost_map_pages_is_rebuilt() {
         run.finish();
         assert!(run.receiver.rot_pages(magic) > 0);
         run.receiver.crash(&mut run.random);
-        let data = Checksums::from_slice(&[holdfast_types::block::checksum(&[9; BLOCK_BYTES])]);
+        let data = Checksums::from([holdfast_types::block::checksum(&[9; BLOCK_BYTES])]);
         let write = Mutation::Write { first_block: 5, data: vec![9; BLOCK_BYTES].into(), checksums: data };
         run.sender.apply(write);
         run.finish();

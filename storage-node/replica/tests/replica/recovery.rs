@@ -1,7 +1,6 @@
 //! The state of a follower after a power failure between two writes whose order the log does not determine.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,9 +28,9 @@ struct Recorder(Vec<u8>);
 
 impl StateMachine for Recorder {
     type Outcome = ();
-    type Error = Infallible;
+    type Error = !;
 
-    fn apply(&mut self, _: LogIndex, command: &LogCommand) -> Result<Applied<()>, Infallible> {
+    fn apply(&mut self, _: LogIndex, command: &LogCommand) -> Result<Applied<()>, !> {
         self.0.extend_from_slice(&command.header);
         Ok(Applied { outcome: (), mutations: Default::default(), keeping: None })
     }

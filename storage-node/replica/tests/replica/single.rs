@@ -1,7 +1,6 @@
 //! One node with a replica that can lead alone, and its store on a disk in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,9 +32,9 @@ pub struct Slots;
 
 impl StateMachine for Slots {
     type Outcome = ();
-    type Error = Infallible;
+    type Error = !;
 
-    fn apply(&mut self, _: LogIndex, command: &LogCommand) -> Result<Applied<()>, Infallible> {
+    fn apply(&mut self, _: LogIndex, command: &LogCommand) -> Result<Applied<()>, !> {
         let PayloadAt { first_block, checksums } = Self::payload_at(command).unwrap();
         let data = command.payload.clone();
         let mutation = if data.is_empty() {

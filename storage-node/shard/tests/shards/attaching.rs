@@ -1,5 +1,6 @@
 //! Attachments through the control API: repeated, lost or sent to the wrong node, they result in one epoch.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_storage_node_shard::{AdminError, AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole};
@@ -67,7 +68,7 @@ fn an_attachment_moves_the_leader_to_the_requested_node() {
     let AdminRequest::Attach(attach) = attach(&cluster, "a", 1, false) else { unreachable!("it attaches") };
     let lead = Some(cluster.shards[other].superblock().node);
     let reply = cluster.ask(leader, AdminRequest::Attach(AttachVolume { lead, ..attach }));
-    assert!(matches!(reply, AdminReply::Attached { epoch: Epoch(1), already: false }), "{reply:?}");
+    assert_matches!(reply, AdminReply::Attached { epoch: Epoch(1), already: false });
     cluster.run_until("the other one leads", |cluster| cluster.leader() == Some(other));
     assert_eq!(attached(&mut cluster, "a", 2, false), (1, true));
 }
@@ -101,23 +102,23 @@ fn another_holder_waits_for_the_detachment_or_takes_over() {
     assert_eq!(attached(&mut cluster, "a", 1, false), (1, false));
     let request = attach(&cluster, "b", 2, false);
     let reply = ask(&mut cluster, request);
-    assert!(
-        matches!(&reply, AdminReply::Failed(AdminError::AttachedElsewhere { holder, epoch: Epoch(1) }) if holder == "a"),
-        "{reply:?}"
+    assert_matches!(
+        &reply,
+        AdminReply::Failed(AdminError::AttachedElsewhere { holder, epoch: Epoch(1) }) if holder == "a"
     );
     assert_eq!(attached(&mut cluster, "b", 3, true), (2, false));
     // Detaching the former epoch succeeds, whatever the present holder does.
     let over = detach(&cluster, 1);
-    assert!(matches!(ask(&mut cluster, over), AdminReply::Detached));
+    assert_matches!(ask(&mut cluster, over), AdminReply::Detached);
     assert_eq!(attached(&mut cluster, "b", 4, false), (2, true));
     for _ in 0..2 {
         let current = detach(&cluster, 2);
-        assert!(matches!(ask(&mut cluster, current), AdminReply::Detached));
+        assert_matches!(ask(&mut cluster, current), AdminReply::Detached);
     }
     let never = detach(&cluster, 9);
     let reply = ask(&mut cluster, never);
     let unknown = AdminError::UnknownEpoch { epoch: Epoch(9), latest: Epoch(2) };
-    assert!(matches!(&reply, AdminReply::Failed(error) if *error == unknown), "{reply:?}");
+    assert_matches!(&reply, AdminReply::Failed(error) if *error == unknown);
     assert_eq!(attached(&mut cluster, "a", 5, false), (3, false));
 }
 
@@ -149,7 +150,7 @@ fn other_nodes_report_the_leader() {
         for request in [attach(&cluster, "a", 1, false), detach(&cluster, 1)] {
             let reply = cluster.ask(number, request);
             let expected = AdminError::NotLeader { leader: Some(led_by) };
-            assert!(matches!(&reply, AdminReply::Failed(error) if *error == expected), "{reply:?}");
+            assert_matches!(&reply, AdminReply::Failed(error) if *error == expected);
         }
     }
 }
@@ -166,7 +167,7 @@ fn a_leader_without_its_peers_confirms_no_attachment() {
     let token = cluster.send_requests(leader, vec![request])[0];
     cluster.pass(Duration::from_secs(5));
     let reply = cluster.take_answer(token);
-    assert!(matches!(reply, None | Some(AdminReply::Failed(AdminError::NotLeader { .. }))), "{reply:?}");
+    assert_matches!(reply, None | Some(AdminReply::Failed(AdminError::NotLeader { .. })));
 }
 
 /// The first reply to a request of the host's agent, except hints.
@@ -194,7 +195,7 @@ fn a_node_agent_serves_only_attachments_of_its_own_host() {
     assert_eq!(attached(&mut cluster, "a", 1, false), (1, false));
     let request = open(&cluster, 1);
     let reply = heard(&mut cluster, "b", request);
-    assert!(matches!(&reply, Reply::Refused { reason: Refusal::NotAllowed { .. }, .. }), "{reply:?}");
+    assert_matches!(&reply, Reply::Refused { reason: Refusal::NotAllowed { .. }, .. });
     let request = open(&cluster, 1);
     let reply = heard(&mut cluster, "a", request);
     let Reply::Attached { epoch: Epoch(1), session, .. } = reply else { panic!("{reply:?}") };
@@ -206,9 +207,9 @@ fn a_node_agent_serves_only_attachments_of_its_own_host() {
     };
     let (own, stolen) = (io(session), io(session));
     let reply = heard(&mut cluster, "b", stolen);
-    assert!(matches!(&reply, Reply::Io { result: Err(holdfast_types::block::Error::Fenced), .. }), "{reply:?}");
+    assert_matches!(&reply, Reply::Io { result: Err(holdfast_types::block::Error::Fenced), .. });
     let reply = heard(&mut cluster, "a", own);
-    assert!(matches!(&reply, Reply::Io { result: Ok(data), .. } if data.len() == 512), "{reply:?}");
+    assert_matches!(&reply, Reply::Io { result: Ok(data), .. } if data.len() == 512);
 }
 
 /// The agent must learn that its epoch has ended, or its device would wait forever.
@@ -221,7 +222,7 @@ fn the_reply_for_an_ended_epoch_names_that_epoch() {
     for request in [open(&cluster, 1), Request::Detach { volume, epoch: Epoch(1), session: None }] {
         let reply = heard(&mut cluster, "a", request);
         let reason = Refusal::Stale { epoch: Epoch(1) };
-        assert!(matches!(&reply, Reply::Refused { reason: reported, .. } if *reported == reason), "{reply:?}");
+        assert_matches!(&reply, Reply::Refused { reason: reported, .. } if *reported == reason);
     }
 }
 
@@ -240,7 +241,7 @@ fn a_process_cannot_detach_the_volume_of_its_successor() {
     cluster.request_as(leader, ClientId(9), ClientRole::NodeAgent("a".into()), detach(first));
     cluster.pass(Duration::from_secs(1));
     let reply = heard(&mut cluster, "a", detach(first));
-    assert!(matches!(&reply, Reply::Refused { reason: Refusal::Stale { .. }, .. }), "{reply:?}");
+    assert_matches!(&reply, Reply::Refused { reason: Refusal::Stale { .. }, .. });
     assert_eq!(attached(&mut cluster, "a", 2, false), (1, true));
 
     assert_eq!(heard(&mut cluster, "a", detach(Session(first.0 + 1))), Reply::Detached { volume, epoch });

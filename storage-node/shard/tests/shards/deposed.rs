@@ -1,6 +1,7 @@
 //! A leader that is disconnected while another one is elected does not know that, and must not refuse requests because
 //! of its outdated state.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_storage_node_shard::{AdminReply, AdminRequest, AttachVolume, ClientId, ClientRole};
@@ -68,7 +69,7 @@ fn a_deposed_leader_refuses_nothing() {
     assert!(!replies.is_empty() && replies.iter().all(|reply| matches!(reply, Reply::NotLeader { .. })), "{replies:?}");
     let open = requests(&cluster, epoch).remove(0);
     let replies = heard(&mut cluster, leader, vec![open]);
-    assert!(matches!(&replies[..], [Reply::Attached { .. }, Reply::Leading { .. }]), "{replies:?}");
+    assert_matches!(&replies[..], [Reply::Attached { .. }, Reply::Leading { .. }], "{replies:?}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A volume with two replicas goes on from one, after the disk of the other is declared lost.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_storage_node_metadata::command::Command;
@@ -106,7 +107,7 @@ fn of_two_declarations_that_were_planned_together_the_second_is_refused() {
     let mut plans = [first, second].map(|number| plan_loss(&mut cluster, number).unwrap());
     cluster.change(plans[0].remove(0));
     let answer = cluster.ask_leader(AdminRequest::Change(plans[1].remove(0)));
-    assert!(matches!(answer, AdminReply::Changed(Outcome::Refused(_))), "{answer:?}");
+    assert_matches!(answer, AdminReply::Changed(Outcome::Refused(_)));
     assert!(plan_loss(&mut cluster, second).is_err());
     assert_eq!(plan_loss(&mut cluster, first).unwrap(), plans[0], "an interrupted declaration is completed");
 }

@@ -1,5 +1,6 @@
 //! Replicas that move between nodes or are created again, driven by the shards alone.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -475,7 +476,7 @@ fn a_node_with_the_catalogue_sends_a_resuming_agent_on_to_the_replicas() {
     let request = Request::OpenSession { volume: group.volume, epoch: Epoch(1), instance: Instance(1) };
     let resume = Event::Client { client: ClientId(1), role: ClientRole::Agent, request };
     let effects = cluster.shards[other].step(vec![resume], cluster.now);
-    assert!(matches!(effects.clients[..], [(_, Reply::NotLeader { .. })]), "{:?}", effects.clients);
+    assert_matches!(effects.clients[..], [(_, Reply::NotLeader { .. })], "{:?}", effects.clients);
     assert_eq!(effects.replicas[0].1.nodes, [holder]);
 
     // An agent with an open session may have been cut off while the replicas moved.
@@ -483,6 +484,6 @@ fn a_node_with_the_catalogue_sends_a_resuming_agent_on_to_the_replicas() {
     let request = Request::Io { volume: group.volume, stamp, seen: Position::default(), operation: Operation::Flush };
     let flush = Event::Client { client: ClientId(1), role: ClientRole::Agent, request };
     let effects = cluster.shards[other].step(vec![flush], cluster.now);
-    assert!(matches!(effects.clients[..], [(_, Reply::Refused { .. })]), "{:?}", effects.clients);
+    assert_matches!(effects.clients[..], [(_, Reply::Refused { .. })], "{:?}", effects.clients);
     assert_eq!(effects.replicas[0].1.nodes, [holder]);
 }

@@ -1,5 +1,6 @@
 //! A disk that was set back to an older state: peers remember the later state, so it is noticed before it does harm.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_storage_node_metadata::command::{Command, SetVolumeReplicas};
@@ -270,7 +271,7 @@ fn a_restored_leader_refuses_a_client_that_has_seen_more() {
     }
     snapshot.replies.clear();
     snapshot.step(snapshot.leader().unwrap(), vec![read]);
-    assert!(matches!(snapshot.replies[..], [(_, Reply::NotLeader { .. })]), "{:?}", snapshot.replies);
+    assert_matches!(snapshot.replies[..], [(_, Reply::NotLeader { .. })], "{:?}", snapshot.replies);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Snapshots of a volume during writes: equal blocks on every replica, also after restarts, lost disks and rebuilds.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -143,7 +144,7 @@ fn write_and_snapshot(cluster: &mut Cluster, writer: &mut Writer, numbers: std::
     writer.wait(cluster);
     for number in numbers {
         let reply = cluster.answer(u64::from(number) << 32);
-        assert!(matches!(reply, AdminReply::SnapshotTaken { .. }), "{reply:?}");
+        assert_matches!(reply, AdminReply::SnapshotTaken { .. });
     }
 }
 
@@ -154,14 +155,14 @@ fn writes_are_paused_for_a_group_snapshot_no_longer_than_allowed() {
     let leader = cluster.leader().unwrap();
     let (volume, within, begun) = (cluster.volume, Duration::from_secs(2), cluster.now);
     let held = cluster.ask(leader, AdminRequest::PauseWrites { volume, snapshot: id(1), within });
-    assert!(matches!(held, AdminReply::WritesPaused), "{held:?}");
+    assert_matches!(held, AdminReply::WritesPaused);
     let write = writer.write(&cluster, 0, 1);
     cluster.step(leader, vec![write]);
     writer.wait(&mut cluster);
     assert!(cluster.now.since(begun) >= within, "the write was not paused");
     let late = AdminRequest::TakeSnapshot { volume, snapshot: id(1), name: "late".into(), held: true };
     let late = cluster.ask(leader, late);
-    assert!(matches!(late, AdminReply::Failed(AdminError::NotPaused)), "{late:?}");
+    assert_matches!(late, AdminReply::Failed(AdminError::NotPaused));
 }
 
 fn snapshots_are_the_same_everywhere() {
@@ -176,15 +177,15 @@ fn snapshots_are_the_same_everywhere() {
     let again = take(&cluster, 3, "3");
     let leader = cluster.leader().unwrap();
     let reply = cluster.ask(leader, again);
-    assert!(matches!(reply, AdminReply::SnapshotTaken { index } if index == held[2].index), "{reply:?}");
+    assert_matches!(reply, AdminReply::SnapshotTaken { index } if index == held[2].index);
     let other = take(&cluster, 77, "3");
     let reply = cluster.ask(leader, other);
-    assert!(matches!(reply, AdminReply::Failed(AdminError::SnapshotConflict { .. })), "{reply:?}");
+    assert_matches!(reply, AdminReply::Failed(AdminError::SnapshotConflict { .. }));
 
     for number in [2, 4] {
         let delete = AdminRequest::DeleteSnapshot { volume: cluster.volume, snapshot: id(number) };
         let leader = cluster.leader().unwrap();
-        assert!(matches!(cluster.ask(leader, delete), AdminReply::SnapshotDeleted));
+        assert_matches!(cluster.ask(leader, delete), AdminReply::SnapshotDeleted);
     }
     cluster.run_until("three snapshots everywhere", |cluster| agree(cluster, 3));
     cluster.restart();
@@ -213,10 +214,10 @@ fn only_the_leader_takes_a_snapshot() {
     for number in (0..cluster.shards.len()).filter(|number| *number != leader) {
         let request = take(&cluster, 1, "a");
         let reply = cluster.ask(number, request);
-        assert!(matches!(reply, AdminReply::Failed(AdminError::NotLeader { .. })), "{reply:?}");
+        assert_matches!(reply, AdminReply::Failed(AdminError::NotLeader { .. }));
     }
     let nameless = take(&cluster, 1, "");
     let reply = cluster.ask(leader, nameless);
-    assert!(matches!(reply, AdminReply::Failed(AdminError::SnapshotName { .. })), "{reply:?}");
+    assert_matches!(reply, AdminReply::Failed(AdminError::SnapshotName { .. }));
     cluster.pass(Duration::from_millis(10));
 }

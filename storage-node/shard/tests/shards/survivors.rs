@@ -1,5 +1,6 @@
 //! A volume is read from one disk. Each disk gives a state that the volume had, and most give the acknowledged one.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
@@ -71,7 +72,7 @@ impl History {
         self.snapshots.push(self.states.len() - 1);
         let number = self.snapshots.len() as u8;
         let request = take(&self.cluster, number, &number.to_string());
-        assert!(matches!(self.cluster.ask_leader(request), AdminReply::SnapshotTaken { .. }));
+        assert_matches!(self.cluster.ask_leader(request), AdminReply::SnapshotTaken { .. });
     }
 
     /// A write gets into the log behind the attachment of another holder.
@@ -111,7 +112,7 @@ impl History {
     fn check(&mut self, node: usize) -> bool {
         match self.export(node, Some(&self.snapshots.len().to_string())) {
             Ok(image) => assert!(image.data == self.states[*self.snapshots.last().unwrap()], "the snapshot differs"),
-            Err(error) => assert!(matches!(error, SurvivorError::UnknownSnapshot { .. }), "{error}"),
+            Err(error) => assert_matches!(error, SurvivorError::UnknownSnapshot { .. }, "{error}"),
         }
         let image = self.export(node, None).unwrap();
         assert!(image.damaged_offsets.is_empty(), "{:?}", image.damaged_offsets);

@@ -1,5 +1,6 @@
 //! Nodes of two versions in one cluster, as during an upgrade.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_storage_node_metadata::Outcome;
@@ -31,9 +32,9 @@ fn entries_that_an_older_node_cannot_read_wait_for_its_upgrade() {
     cluster.restart();
     let request = take(&cluster, 2, "late");
     let taken = cluster.ask(cluster.leader().unwrap(), request);
-    assert!(matches!(taken, AdminReply::SnapshotTaken { .. }), "{taken:?}");
+    assert_matches!(taken, AdminReply::SnapshotTaken { .. });
     let promised = cluster.ask_leader(promise);
-    assert!(matches!(promised, AdminReply::Changed(Outcome::Applied)), "{promised:?}");
+    assert_matches!(promised, AdminReply::Changed(Outcome::Applied));
     cluster.run_until("the snapshot everywhere", |cluster| agree(cluster, 1));
     assert!(cluster.shards.iter().all(|shard| shard.report().volumes[0].replica.stopped.is_none()));
 
@@ -61,5 +62,5 @@ fn a_node_that_has_not_connected_is_not_called_outdated() {
 
     cluster.start(2);
     let answer = cluster.ask_leader(change);
-    assert!(matches!(answer, AdminReply::Changed(Outcome::Applied)), "{answer:?}");
+    assert_matches!(answer, AdminReply::Changed(Outcome::Applied));
 }

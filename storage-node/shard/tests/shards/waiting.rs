@@ -1,5 +1,6 @@
 //! Writes that wait at a leader before they are in the log: limited in size and time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,7 +49,7 @@ fn paused_writes_have_a_limit() {
     let (one, other) = (ClientId(1), ClientId(2));
     for (volume, client) in [(first, one), (second, other)] {
         let held = pause_writes(&mut cluster, leader, volume, Duration::from_secs(5));
-        assert!(matches!(held, AdminReply::WritesPaused), "{held:?}");
+        assert_matches!(held, AdminReply::WritesPaused);
         // Two thirds of what may wait, sent twice.
         let count = WAITING_BYTES_MAX as u64 / 3 * 2 / u64::from(REQUEST_BYTES_MAX);
         for _ in 0..2 {
@@ -74,7 +75,7 @@ fn a_pause_ends_however_often_it_is_requested() {
     let leader = cluster.leader().unwrap();
     let (volume, within, begun) = (cluster.volume, Duration::from_secs(2), cluster.now);
     let held = pause_writes(&mut cluster, leader, volume, within);
-    assert!(matches!(held, AdminReply::WritesPaused), "{held:?}");
+    assert_matches!(held, AdminReply::WritesPaused);
     let write = writer.write(&cluster, 0, 1);
     cluster.replies.clear();
     cluster.step(leader, vec![write]);
@@ -86,7 +87,7 @@ fn a_pause_ends_however_often_it_is_requested() {
             reply => break reply,
         }
     };
-    assert!(matches!(refused, AdminReply::Failed(AdminError::NotPaused)), "{refused:?}");
+    assert_matches!(refused, AdminReply::Failed(AdminError::NotPaused));
     writer.wait(&mut cluster);
 }
 

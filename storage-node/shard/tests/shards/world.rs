@@ -1,5 +1,6 @@
 //! [`Cluster`]: shards with disks in memory, their network and their clock, in one thread.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -222,7 +223,7 @@ impl Cluster {
         for number in 0..initial_members.len() {
             let request = AdminRequest::Bootstrap { initial_members: initial_members.clone() };
             let answer = self.ask(number, request);
-            assert!(matches!(answer, AdminReply::Bootstrapped), "{answer:?}");
+            assert_matches!(answer, AdminReply::Bootstrapped);
         }
         for number in initial_members.len()..self.shards.len() {
             let InitialMember { node, name, peer_address, api_address, zone, .. } = initial_member(number);
@@ -267,7 +268,7 @@ impl Cluster {
             origin,
         };
         let answer = self.ask_leader(AdminRequest::CreateVolume(new));
-        assert!(matches!(answer, AdminReply::Changed(Outcome::Applied)), "{answer:?}");
+        assert_matches!(answer, AdminReply::Changed(Outcome::Applied));
     }
 
     /// The node that leads and serves the volume.

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -127,7 +129,7 @@ fn every_injected_fault_applies_once() {
         run(&mut disk, write(block, block, block as u8, true)).unwrap();
     });
     disk.inject(Fault::ReadError);
-    assert!(matches!(run(&mut disk, read(1, 3)), Err(DeviceError::Read { .. })));
+    assert_matches!(run(&mut disk, read(1, 3)), Err(DeviceError::Read { .. }));
     disk.inject(Fault::MisdirectedRead);
     assert_ne!(byte(&mut disk, 3), 3);
     assert_eq!(byte(&mut disk, 3), 3);
@@ -140,7 +142,7 @@ fn every_injected_fault_applies_once() {
     let holding: Vec<u64> = (0..64).filter(|block| byte(&mut disk, *block) == 101).collect();
     assert!(holding.len() == 1 && holding[0] != 3, "{holding:?}");
     disk.inject(Fault::WriteError);
-    assert!(matches!(run(&mut disk, write(1, 4, 102, false)), Err(DeviceError::Write { .. })));
+    assert_matches!(run(&mut disk, write(1, 4, 102, false)), Err(DeviceError::Write { .. }));
     assert_eq!(disk.statistics().faults, 5);
     assert!(run(&mut disk, write(1, 4, 103, false)).is_ok());
 }
@@ -150,7 +152,7 @@ fn a_failed_flush_loses_its_writes_even_if_the_next_succeeds() {
     let mut disk = disk(5);
     run(&mut disk, write(0, 0, 1, false)).unwrap();
     disk.inject(Fault::FlushError);
-    assert!(matches!(run(&mut disk, DeviceOp::Flush { id: OpId(1) }), Err(DeviceError::Flush { .. })));
+    assert_matches!(run(&mut disk, DeviceOp::Flush { id: OpId(1) }), Err(DeviceError::Flush { .. }));
     run(&mut disk, DeviceOp::Flush { id: OpId(2) }).unwrap();
     assert_eq!(byte(&mut disk, 0), 1);
     disk.crash(CrashMode::KeepAll);

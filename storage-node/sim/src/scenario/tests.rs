@@ -290,6 +290,8 @@ fn writes_continue_while_all_disks_stay_slow() {
 
 #[cfg(debug_assertions)]
 mod planted {
+    use std::assert_matches;
+
     use holdfast_testkit_planted::with;
 
     use crate::bugs;
@@ -300,7 +302,7 @@ mod planted {
     fn a_vote_that_is_sent_before_it_is_flushed_is_found() {
         let failure =
             with(holdfast_storage_node_replica::bugs::VOTE_NOT_FLUSHED, a_vote_is_lost_with_the_power).unwrap_err();
-        assert!(matches!(&failure, Failure::Incorrect(text) if text.contains("both lead")), "{failure}");
+        assert_matches!(&failure, Failure::Incorrect(text) if text.contains("both lead"), "{failure}");
     }
 
     #[test]
@@ -310,14 +312,14 @@ mod planted {
             holdfast_storage_node_consensus::bugs::ELECTION_IGNORES_DISKS,
         ] {
             let failure = with(bug, || all_disks_stay_slow(Restart::Leader)).unwrap_err();
-            assert!(matches!(&failure, Failure::Stuck(text) if text.contains("during Slowness")), "{failure}");
+            assert_matches!(&failure, Failure::Stuck(text) if text.contains("during Slowness"), "{failure}");
         }
     }
 
     #[test]
     fn a_clock_that_is_read_before_a_stop_is_found() {
         let failure = with(bugs::NOW_TAKEN_BEFORE_STOP, a_leader_goes_on_after_its_lease).unwrap_err();
-        assert!(matches!(&failure, Failure::Incorrect(text) if text.contains("superseded")), "{failure}");
+        assert_matches!(&failure, Failure::Incorrect(text) if text.contains("superseded"), "{failure}");
     }
 
     #[test]
@@ -337,6 +339,6 @@ mod planted {
             .unwrap_err();
         let names =
             |text: &String| text.starts_with("block ") && (0..3).all(|node| text.contains(&format!("node {node} ")));
-        assert!(matches!(&failure, Failure::Incorrect(text) if names(text)), "{failure}");
+        assert_matches!(&failure, Failure::Incorrect(text) if names(text), "{failure}");
     }
 }

@@ -492,7 +492,7 @@ impl Chunks {
     /// it is repaired.
     fn write_copy(&mut self, group: GroupId, job: &CopyJob, old: &Bytes) {
         assert_eq!(old.len(), SLOT_BYTES, "a read completes in full");
-        for (block, data) in (0..).zip(old.chunks_exact(BLOCK_BYTES)) {
+        for (block, data) in (0..).zip(old.as_chunks::<BLOCK_BYTES>().0) {
             if job.kept & (1 << block) != 0 {
                 self.check_copy(group, job, block, data);
             }

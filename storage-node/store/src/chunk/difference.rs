@@ -121,7 +121,7 @@ impl Part {
     /// The part of it under the i-th child of a position at `level`. `page`: its page at that position, if it has one.
     fn child(&self, level: u8, i: usize, page: Option<&Page>) -> Option<Part> {
         if self.level < level {
-            return Some(*self).filter(|_| i == 0);
+            return (i == 0).then_some(*self);
         }
         page?.inner().children[i].map(|child| Part { level: level - 1, page: child.page })
     }

@@ -20,9 +20,9 @@ const PIECE_BYTES: u64 = 256;
 const TOUCHED_BYTES: u64 = 32;
 
 /// Pieces that do not overlap, in order.
-pub type Pieces = SmallVec<[Piece; 4]>;
+pub type Pieces = SmallVec<Piece, 4>;
 /// Ranges of blocks that do not overlap, in order.
-pub type Gaps = SmallVec<[Range<u64>; 1]>;
+pub type Gaps = SmallVec<Range<u64>, 1>;
 
 /// A range of blocks with one source.
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ impl Piece {
             Content::Zero => Content::Zero,
             Content::Data { data, checksums } => Content::Data {
                 data: data.slice(from * BLOCK_BYTES..to * BLOCK_BYTES),
-                checksums: Checksums::from_slice(&checksums[from..to]),
+                checksums: Checksums::from(&checksums[from..to]),
             },
         };
         Piece { first, count: end - first, index: self.index, content }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use holdfast_types::block::ZERO_BLOCK;
 use holdfast_types::change::Checksums;
 use holdfast_types::id::GroupId;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::chunk::header::Family;
 use crate::chunk::layout::SLOT_BLOCKS;
@@ -69,7 +69,7 @@ pub enum Purpose {
 
 /// The parts of a read, each with its first block, in order.
 #[derive(Debug)]
-struct Segments(SmallVec<[(u64, Segment); 1]>);
+struct Segments(SmallVec<(u64, Segment), 1>);
 
 #[derive(Debug)]
 enum Segment {
@@ -81,7 +81,7 @@ enum Segment {
     Nothing(u64),
 }
 
-type Runs = SmallVec<[Run; 1]>;
+type Runs = SmallVec<Run, 1>;
 
 /// Consecutive blocks of a leaf with one source.
 #[derive(Debug, PartialEq, Eq)]
@@ -176,7 +176,7 @@ impl Chunks {
         let found = &self.groups[&group];
         let family = found.header.family;
         let gaps = gaps(first..first.saturating_add(count), pieces);
-        let mut walks: SmallVec<[(u64, Option<Walk>); 2]> = SmallVec::new();
+        let mut walks: SmallVec<(u64, Option<Walk>), 2> = SmallVec::new();
         for leaf in gaps.iter().flat_map(|gap| gap.start / LEAF_BLOCKS..=(gap.end - 1) / LEAF_BLOCKS) {
             if walks.last().is_none_or(|(last, _)| *last < leaf) {
                 walks.push((leaf, Walk::new(found, root, 0, leaf)));
@@ -264,8 +264,8 @@ impl Chunks {
         match result {
             Ok(data) => {
                 assert_eq!(data.len(), checksums.len() * BLOCK_BYTES, "a read completes in full");
-                let blocks = data.chunks_exact(BLOCK_BYTES).zip(checksums.iter()).zip(first..);
-                let bad = blocks.filter(|((block, sum), _)| holdfast_types::block::checksum(block) != **sum);
+                let blocks = data.as_chunks::<BLOCK_BYTES>().0.iter().zip(checksums.iter()).zip(first..);
+                let bad = blocks.filter(|((block, sum), _)| holdfast_types::block::checksum(*block) != **sum);
                 let bad: Vec<(u64, u32)> = bad.map(|((_, sum), number)| (number, *sum)).collect();
                 if cached && !bad.is_empty() {
                     // The page cache of a block device keeps old bytes that were read during a direct write.
@@ -295,7 +295,7 @@ impl Chunks {
                         .insert(id, Pending::Blocks { read: serial, first_block: block, offset, cached: false });
                     self.ops.push(DeviceOp::Read { id, offset, length: BLOCK_BYTES as u32, cached: false });
                     read.waiting += 1;
-                    read.segments.insert(block, Segment::Awaited(smallvec![checksum]));
+                    read.segments.insert(block, Segment::Awaited(Checksums::from([checksum])));
                 }
             }
             Err(_) => {
@@ -438,7 +438,7 @@ fn leaf_runs(leaf: &Leaf, range: Range<u64>, offset_of: impl Fn(crate::chunk::Bl
                 {
                     checksums.push(checksum);
                 }
-                _ => runs.push(Run::Device { first: block, offset: at, checksums: smallvec![checksum] }),
+                _ => runs.push(Run::Device { first: block, offset: at, checksums: Checksums::from([checksum]) }),
             }
         } else if slot.lost & bit != 0 {
             match runs.last_mut() {

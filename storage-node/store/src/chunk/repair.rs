@@ -227,7 +227,8 @@ impl Chunks {
             layer.apply(index, Mutation::Zero { first_block: first + run.start, count, discard: true }, None);
         }
         let held = copy.present & !copy.bad;
-        let data = (0..SLOT_BLOCKS).filter(|block| held & (1 << block) != 0).zip(copy.data.chunks_exact(BLOCK_BYTES));
+        let data =
+            (0..SLOT_BLOCKS).filter(|block| held & (1 << block) != 0).zip(copy.data.as_chunks::<BLOCK_BYTES>().0);
         for (block, data) in data.filter(|(block, _)| taken & (1 << block) != 0) {
             let checksum = holdfast_types::block::checksum(data);
             if entry.lost & (1 << block) == 0 && checksum != checksums[block as usize] {

@@ -68,7 +68,7 @@ pub fn copy_of(index: u64, pieces: Vec<(u64, u64, Option<Bytes>)>, bad: u16) -> 
     let mut data = Vec::new();
     for (start, count, bytes) in pieces {
         let Some(bytes) = bytes else { continue };
-        for (block, bytes) in (start..start + count).zip(bytes.chunks_exact(BLOCK_BYTES)) {
+        for (block, bytes) in (start..start + count).zip(bytes.as_chunks::<BLOCK_BYTES>().0) {
             present |= 1 << block;
             if bad & (1 << block) == 0 {
                 data.extend_from_slice(bytes);

@@ -128,7 +128,7 @@ pub fn decode_table(
     mut read: impl FnMut(BlockNumber, usize) -> Option<Bytes>,
 ) -> Option<Vec<Snapshot>> {
     let table = bytes.get(..home.bytes()).filter(|table| crc32c::crc32c(table) == home.crc)?;
-    let snapshots = table.chunks_exact(ENTRY_BYTES).map(|entry| Snapshot::decode(layout, entry, &mut read));
+    let snapshots = table.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| Snapshot::decode(layout, entry, &mut read));
     let snapshots = snapshots.collect::<Option<Vec<Snapshot>>>()?;
     let rises = snapshots.windows(2).all(|pair| pair[0].era < pair[1].era && pair[0].index < pair[1].index);
     rises.then_some(snapshots)

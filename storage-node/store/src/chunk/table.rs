@@ -88,7 +88,7 @@ impl Table {
         let mut buffer = AlignedBuffer::zeroed(CHUNK_BYTES as usize);
         for offset in (start..end).step_by(CHUNK_BYTES as usize) {
             let blocks = read_blocks(device, offset, &mut buffer[..CHUNK_BYTES.min(end - offset) as usize]);
-            for copies in blocks.chunks_exact(2) {
+            for copies in blocks.as_chunks::<2>().0 {
                 table.add(layout, entry, copies);
                 entry += 1;
             }
@@ -242,7 +242,7 @@ impl Repairs {
 /// Reads block by block if the blocks cannot be read together. `None`: the block cannot be read.
 fn read_blocks(device: &dyn Device, offset: u64, buffer: &mut [u8]) -> Vec<Option<Vec<u8>>> {
     if device.read_at(offset, buffer).is_ok() {
-        return buffer.chunks_exact(BLOCK_BYTES).map(|block| Some(block.to_vec())).collect();
+        return buffer.as_chunks::<BLOCK_BYTES>().0.iter().map(|block| Some(block.to_vec())).collect();
     }
     (0..buffer.len())
         .step_by(BLOCK_BYTES)

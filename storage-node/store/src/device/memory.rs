@@ -56,7 +56,7 @@ impl Image {
 
     /// `offset` and the length are multiples of a sector, not necessarily of a block.
     fn write(&mut self, offset: u64, data: &[u8]) {
-        for (number, sector) in data.chunks_exact(SECTOR_BYTES).enumerate() {
+        for (number, sector) in data.as_chunks::<SECTOR_BYTES>().0.iter().enumerate() {
             let at = offset + (number * SECTOR_BYTES) as u64;
             self.change(at..at + SECTOR_BYTES as u64, |bytes| bytes.copy_from_slice(sector));
         }
@@ -97,7 +97,7 @@ impl MemoryDevice {
     pub fn crash(&self, mut choice: impl CrashChoice) {
         self.with(|disk| {
             for (number, write) in std::mem::take(&mut disk.unflushed).into_iter().enumerate() {
-                for (sector, data) in write.data.chunks_exact(SECTOR_BYTES).enumerate() {
+                for (sector, data) in write.data.as_chunks::<SECTOR_BYTES>().0.iter().enumerate() {
                     if choice.survives(number, sector) {
                         disk.durable.write(write.offset + (sector * SECTOR_BYTES) as u64, data);
                     }

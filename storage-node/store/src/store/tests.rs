@@ -11,6 +11,8 @@ mod restart;
 mod scrub;
 mod slow;
 
+use std::assert_matches;
+
 use holdfast_types::change::Checksums;
 use holdfast_types::id::{ClusterId, DiskId, NodeId, VolumeId};
 
@@ -251,7 +253,7 @@ fn the_first_failure_is_reported_once_and_is_final() {
             disk.store.on_completion(op.id(), Ok(Bytes::new()));
         }
         let events = disk.store.take_events();
-        assert!(matches!(events.as_slice(), [StoreEvent::Failed { .. }]), "{events:?}");
+        assert_matches!(events.as_slice(), [StoreEvent::Failed { .. }], "{events:?}");
         assert!(disk.store.take_ops().is_empty());
         assert_eq!(disk.store.append(append(1, 3, 3, vec![])), Err(AppendError::Failed));
         assert_eq!(disk.store.checkpoint(group(1), 1, state("one")), Err(StoreError::Failed));
@@ -263,20 +265,20 @@ fn the_first_failure_is_reported_once_and_is_final() {
 #[test]
 fn only_a_blank_disk_is_formatted() {
     let device = MemoryDevice::new(16 << 20);
-    assert!(matches!(Store::probe(&device), Ok(None)));
+    assert_matches!(Store::probe(&device), Ok(None));
     assert!(matches!(Store::open(&device), Err(OpenError::NotFormatted)));
     let formatted = Store::format(&device, &options()).unwrap();
     assert_eq!(Store::probe(&device).unwrap(), Some(formatted));
-    assert!(matches!(Store::format(&device, &options()), Err(FormatError::AlreadyFormatted { .. })));
+    assert_matches!(Store::format(&device, &options()), Err(FormatError::AlreadyFormatted { .. }));
 
     let foreign = MemoryDevice::new(16 << 20);
     // The magic of ext4 lies at byte 1080.
     foreign.corrupt(1080, 2);
-    assert!(matches!(Store::format(&foreign, &options()), Err(FormatError::Foreign)));
+    assert_matches!(Store::format(&foreign, &options()), Err(FormatError::Foreign));
     let small = MemoryDevice::new(2 << 20);
-    assert!(matches!(Store::format(&small, &options()), Err(FormatError::TooSmall { .. })));
+    assert_matches!(Store::format(&small, &options()), Err(FormatError::TooSmall { .. }));
     let odd = FormatOptions { wal_segment_bytes: 5000, ..options() };
-    assert!(matches!(Store::format(&MemoryDevice::new(16 << 20), &odd), Err(FormatError::InvalidOption { .. })));
+    assert_matches!(Store::format(&MemoryDevice::new(16 << 20), &odd), Err(FormatError::InvalidOption { .. }));
 }
 
 #[test]
@@ -292,7 +294,7 @@ fn a_disk_of_another_format_is_refused_and_not_changed() {
     header[12..16].copy_from_slice(&checksum.to_le_bytes());
     device.write_at(superblock.chunks.start, &header).unwrap();
     let refused = Store::open(&device).err();
-    assert!(matches!(refused, Some(OpenError::OtherFormat { found, .. }) if found == known + 1), "{refused:?}");
+    assert_matches!(refused, Some(OpenError::OtherFormat { found, .. }) if found == known + 1);
     assert_eq!(Store::probe(&device).unwrap(), Some(superblock), "its boot epoch is not raised");
 }
 

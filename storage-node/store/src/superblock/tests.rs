@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::device::memory::MemoryDevice;
 
@@ -68,7 +70,7 @@ fn one_whole_copy_is_enough_and_none_is_an_error() {
     }
     let device = disk();
     COPIES.iter().for_each(|offset| device.corrupt(offset + 100, 1));
-    assert!(matches!(Superblock::read(&device), Err(OpenError::SuperblockDamaged)));
+    assert_matches!(Superblock::read(&device), Err(OpenError::SuperblockDamaged));
 }
 
 #[test]
@@ -115,16 +117,16 @@ fn a_crash_in_a_change_leaves_the_old_or_new_one_with_either_copy_bad() {
 fn an_incompatible_superblock_is_refused() {
     let device = disk();
     write_raw(&device, &Superblock { incompat: 4, ..golden() });
-    assert!(matches!(Superblock::read(&device), Err(OpenError::NewerFormat { unknown_bits: 4 })));
+    assert_matches!(Superblock::read(&device), Err(OpenError::NewerFormat { unknown_bits: 4 }));
     write_raw(&device, &Superblock { ro_compat: 2, ..golden() });
     let found = Superblock::read(&device).unwrap().unwrap();
-    assert!(matches!(found.check_writable(), Err(OpenError::NewerFormat { unknown_bits: 2 })));
+    assert_matches!(found.check_writable(), Err(OpenError::NewerFormat { unknown_bits: 2 }));
     write_raw(&device, &Superblock { device_bytes: 65 << 20, ..golden() });
-    assert!(matches!(Superblock::read(&device), Err(OpenError::TooSmall { .. })));
+    assert_matches!(Superblock::read(&device), Err(OpenError::TooSmall { .. }));
     write_raw(&device, &Superblock { wal_segment_bytes: 12345, ..golden() });
-    assert!(matches!(Superblock::read(&device), Err(OpenError::SuperblockDamaged)));
+    assert_matches!(Superblock::read(&device), Err(OpenError::SuperblockDamaged));
     let foreign = MemoryDevice::new(1 << 20);
     foreign.corrupt(510, 2);
-    assert!(matches!(Superblock::read(&foreign), Err(OpenError::Foreign)));
-    assert!(matches!(Superblock::read(&MemoryDevice::new(8192)), Err(OpenError::TooSmall { .. })));
+    assert_matches!(Superblock::read(&foreign), Err(OpenError::Foreign));
+    assert_matches!(Superblock::read(&MemoryDevice::new(8192)), Err(OpenError::TooSmall { .. }));
 }

@@ -23,10 +23,10 @@ pub(super) struct Batch {
     /// Space for the header, then the records; after `close` also the table and padding.
     buffer: AlignedBuffer,
     /// One entry for each group in the batch.
-    pub table: SmallVec<[TableEntry; 1]>,
+    pub table: SmallVec<TableEntry, 1>,
     /// For each entry of `table`: the sequence of the group's last append in this batch; `None` if the batch has only
     /// records written by the WAL itself.
-    pub appended: SmallVec<[Option<u64>; 1]>,
+    pub appended: SmallVec<Option<u64>, 1>,
     /// Index of each group's entry in `table`, except for the first one: many batches have no other.
     slots: BTreeMap<GroupId, u16>,
     table_offset: usize,

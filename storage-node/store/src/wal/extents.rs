@@ -108,7 +108,10 @@ pub(super) fn decode(mut rest: &[u8], payload: usize) -> Result<Vec<Extent>, Str
                 let (checksums, after) =
                     rest.split_at_checked(4 * blocks as usize).ok_or("an extent without its checksums")?;
                 rest = after;
-                Extent::Slots { offset, checksums: checksums.chunks_exact(4).map(|sum| u32_at(sum, 0)).collect() }
+                Extent::Slots {
+                    offset,
+                    checksums: checksums.as_chunks::<4>().0.iter().map(|sum| u32_at(sum, 0)).collect(),
+                }
             }
             _ => return Err(format!("an extent of unknown kind {tag}")),
         };

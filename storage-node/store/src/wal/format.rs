@@ -206,7 +206,7 @@ pub(super) fn decode_table(header: &BatchHeader, batch: &[u8]) -> Option<Vec<Tab
     if crc32c::crc32c(table) != header.table_checksum {
         return None;
     }
-    table.chunks_exact(TABLE_ENTRY_BYTES).map(TableEntry::decode).collect()
+    table.as_chunks::<TABLE_ENTRY_BYTES>().0.iter().map(|entry| TableEntry::decode(entry)).collect()
 }
 
 /// One record; `slot` is the index of its group in the table.

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use holdfast_types::id::{ClusterId, DiskId, GroupId, NodeId, ReplicaId, VolumeId};
 
@@ -345,11 +347,8 @@ fn a_bad_last_batch_at_the_mark_is_damage_and_is_not_overwritten() {
 #[test]
 fn an_append_beyond_a_limit_has_no_effect() {
     let mut disk = Disk::new(1);
-    assert!(matches!(disk.append(1, None, &[(1, 32768)]), Err(AppendError::TooLarge { .. })));
-    assert!(matches!(
-        disk.append(1, None, &[(1, 2 << 20)]),
-        Err(AppendError::TooLarge { limit: PAYLOAD_BYTES_MAX, .. })
-    ));
+    assert_matches!(disk.append(1, None, &[(1, 32768)]), Err(AppendError::TooLarge { .. }));
+    assert_matches!(disk.append(1, None, &[(1, 2 << 20)]), Err(AppendError::TooLarge { limit: PAYLOAD_BYTES_MAX, .. }));
     disk.append(1, None, &[(1, 16384)]).expect("the refused appends had no effect");
 }
 

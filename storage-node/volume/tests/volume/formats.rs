@@ -3,6 +3,7 @@
 //! Golden files are never changed: logs and checkpoints written by any release must stay readable. A new version of
 //! a kind gets new files.
 
+use std::assert_matches;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -77,7 +78,7 @@ fn take_snapshots(volume: &mut Volume, count: usize, name_bytes: usize) {
     for number in 0..count {
         let name = Name::new(format!("{number:0name_bytes$}")).unwrap();
         let take = Command::TakeSnapshot { snapshot: snapshot_id(number as u8 + 1), name };
-        assert!(matches!(apply(volume, &take, 0), Outcome::SnapshotTaken { .. }));
+        assert_matches!(apply(volume, &take, 0), Outcome::SnapshotTaken { .. });
     }
 }
 
@@ -105,7 +106,7 @@ fn full_volume(name: &str, holder: &str) -> Volume {
     let holder = Name::new(holder).unwrap();
     for instance in 1..=FORMER_INSTANCES_MAX as u128 + 2 {
         let attach = Command::Attach { holder: holder.clone(), instance: Instance(instance), take_over: false };
-        assert!(matches!(apply(&mut volume, &attach, 0), Outcome::Attached { .. }));
+        assert_matches!(apply(&mut volume, &attach, 0), Outcome::Attached { .. });
     }
     let (epoch, session) = (volume.epoch(), volume.session());
     apply(&mut volume, &Command::SetFormatted { epoch, formatted: Formatted::Formatting }, 0);
@@ -131,7 +132,7 @@ fn shared_volume(name: &str, count: usize, name_bytes: usize) -> Volume {
         attach_shared(&mut volume, format!("{number:0name_bytes$}"), 1000 + number);
         for restart in 0..=FORMER_INSTANCES_MAX as u128 {
             let open = Command::OpenSession { epoch: volume.epoch(), instance: Instance(number << 32 | restart) };
-            assert!(matches!(apply(&mut volume, &open, 0), Outcome::Attached { .. }));
+            assert_matches!(apply(&mut volume, &open, 0), Outcome::Attached { .. });
         }
     }
     volume
@@ -141,10 +142,10 @@ fn shared_volume(name: &str, count: usize, name_bytes: usize) -> Volume {
 fn a_volume_with_the_most_holders_admits_only_those_again() {
     let mut volume = shared_volume("pvc-1", HOLDERS_MAX, 2);
     assert_eq!(attach_shared(&mut volume, "17".into(), 2000), Outcome::TooManyHolders);
-    assert!(matches!(attach_shared(&mut volume, "03".into(), 2001), Outcome::Attached { .. }));
+    assert_matches!(attach_shared(&mut volume, "03".into(), 2001), Outcome::Attached { .. });
     assert_eq!(volume.attachments().len(), HOLDERS_MAX);
     let late = Command::OpenSession { epoch: volume.attachments()[0].epoch, instance: Instance(1 << 32) };
-    assert!(matches!(apply(&mut volume, &late, 0), Outcome::Stale { .. }), "the restarts of others displace nothing");
+    assert_matches!(apply(&mut volume, &late, 0), Outcome::Stale { .. }, "the restarts of others displace nothing");
 }
 
 #[test]

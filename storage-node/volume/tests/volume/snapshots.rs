@@ -1,5 +1,7 @@
 //! Snapshots in the state of a volume: repeated requests get the same answer, and names and identifiers are unique.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use holdfast_storage_node_volume::volume::SNAPSHOTS_MAX;
 use holdfast_storage_node_volume::{Applied, Command, Keeping, Name, Outcome, Volume, VolumeSpec};
@@ -55,19 +57,19 @@ fn a_name_or_identifier_of_another_snapshot_is_refused() {
     assert_eq!(take(&mut volume, 2, "a"), (taken.clone(), None));
     assert_eq!(take(&mut volume, 1, "b"), (taken, None));
     delete(&mut volume, 1);
-    assert!(matches!(take(&mut volume, 2, "a"), (Outcome::SnapshotTaken { index: 5 }, Some(Keeping::Keep))));
+    assert_matches!(take(&mut volume, 2, "a"), (Outcome::SnapshotTaken { index: 5 }, Some(Keeping::Keep)));
 }
 
 #[test]
 fn snapshots_beyond_the_limit_are_refused() {
     let mut volume = volume();
     for number in 0..SNAPSHOTS_MAX {
-        assert!(matches!(take(&mut volume, number, &number.to_string()).0, Outcome::SnapshotTaken { .. }));
+        assert_matches!(take(&mut volume, number, &number.to_string()).0, Outcome::SnapshotTaken { .. });
     }
     assert_eq!(take(&mut volume, SNAPSHOTS_MAX, "more"), (Outcome::TooManySnapshots, None));
-    assert!(matches!(take(&mut volume, 3, "3"), (Outcome::SnapshotTaken { index: 4 }, None)), "the snapshot exists");
+    assert_matches!(take(&mut volume, 3, "3"), (Outcome::SnapshotTaken { index: 4 }, None), "the snapshot exists");
     delete(&mut volume, 3);
-    assert!(matches!(take(&mut volume, SNAPSHOTS_MAX, "more").0, Outcome::SnapshotTaken { .. }));
+    assert_matches!(take(&mut volume, SNAPSHOTS_MAX, "more").0, Outcome::SnapshotTaken { .. });
 }
 
 #[test]

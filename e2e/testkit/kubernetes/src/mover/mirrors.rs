@@ -59,6 +59,6 @@ impl Mirrors {
             _ => Content::default(),
         };
         let target = job.target.as_ref().unwrap();
-        storage.write(&target.volume_id, target.epoch, content).then_some(()).ok_or(Reason::RestoreFailed)
+        storage.write(&target.volume_id, target.epoch, content).ok_or(Reason::RestoreFailed)
     }
 }

@@ -61,7 +61,7 @@ mod tests {
     const ANSWER: &str = "\
 # HELP holdfast_reads Reads that were answered.
 # TYPE holdfast_reads counter
-holdfast_reads_total{} 7
+holdfast_reads_total 7
 # HELP holdfast_delay_seconds Time until the answer.
 # TYPE holdfast_delay_seconds histogram
 holdfast_delay_seconds_sum{volume=\"a\",code=\"OK\"} 1.5

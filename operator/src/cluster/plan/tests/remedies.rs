@@ -1,5 +1,7 @@
 //! What the conditions of a StorageCluster advise is carried out in the simulated world.
 
+use std::assert_matches;
+
 use holdfast_reasons::Reason;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -50,8 +52,9 @@ fn advice_for(reason: Reason, world: &mut World, step: &str) {
 fn assert_remedied(world: &mut World) {
     run_all(world, "run-until-idle");
     for condition in conditions(world) {
-        assert!(
-            matches!(condition.reason.parse(), Ok(Reason::Ready | Reason::Available | Reason::Connected)),
+        assert_matches!(
+            condition.reason.parse(),
+            Ok(Reason::Ready | Reason::Available | Reason::Connected),
             "{condition:?}"
         );
     }

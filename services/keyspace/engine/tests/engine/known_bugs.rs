@@ -1,6 +1,7 @@
 //! Bugs that etcd and its relatives have had, each named by its issue. Those that need a journal are in `crashes.rs`, and
 //! those of users in `access.rs`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use holdfast_keyspace_engine::{Step, Watchers};
@@ -55,9 +56,9 @@ fn progress_is_reported_only_after_the_events_before_it() {
     watchers.request_progress(stream, 2);
     assert!(watchers.next_step(stream).is_none(), "the watchers do not know of the revision yet");
     watchers.on_changes(&keyspace.read(|store| store.changed_keys(1)).unwrap());
-    assert!(matches!(watchers.next_step(stream), Some(Step::Read { from: 2, through: 2, .. })));
+    assert_matches!(watchers.next_step(stream), Some(Step::Read { from: 2, through: 2, .. }));
     watchers.on_read(stream, id.unwrap(), 2, true);
-    assert!(matches!(watchers.next_step(stream), Some(Step::Progress { id: None, revision: 2 })));
+    assert_matches!(watchers.next_step(stream), Some(Step::Progress { id: None, revision: 2 }));
 }
 
 /// etcd#19179, etcd#18089.

@@ -1,5 +1,6 @@
 //! Exports and imports, through the file of a snapshot.
 
+use std::assert_matches;
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ fn an_unfinished_import_serves_nobody_and_leaves_nothing_to_the_next() {
     let (mut keyspace, mut other, mut clean) = (Keyspace::new(), Keyspace::new(), Keyspace::new());
     let mut rows = origin().export();
     rows.push((b"key".into(), b"no revision".into(), Vec::new()));
-    assert!(matches!(keyspace.import(&rows), Err(Error::Invalid(_))));
+    assert_matches!(keyspace.import(&rows), Err(Error::Invalid(_)));
     assert_eq!(keyspace.run_as(&Caller::Anonymous, |store| Ok(store.state())), Err(Error::Importing));
     other.put("other", "value", 0);
     keyspace.import(&other.export()).unwrap();
@@ -91,7 +92,7 @@ fn an_unfinished_import_serves_nobody_and_leaves_nothing_to_the_next() {
 fn a_keyspace_that_has_been_written_to_refuses_an_import() {
     let mut keyspace = Keyspace::new();
     keyspace.put("key", "value", 0);
-    assert!(matches!(keyspace.import(&origin().export()), Err(Error::Invalid(_))));
+    assert_matches!(keyspace.import(&origin().export()), Err(Error::Invalid(_)));
     assert_eq!(keyspace.keys(), ["key"]);
 }
 

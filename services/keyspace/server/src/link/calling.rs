@@ -1,7 +1,6 @@
 //! [`Link`]: the end at the server that has the connections.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -39,7 +38,7 @@ pub(crate) struct OpenLink<'a> {
     pub link: Arc<Link>,
     pub settings: Settings,
     /// The link works while this is polled, and ends with it.
-    pub running: BoxFuture<'a, Result<Infallible>>,
+    pub running: BoxFuture<'a, Result<!>>,
 }
 
 /// Fails the calls of the link, however its task ends.
@@ -76,7 +75,7 @@ impl Link {
         futures::stream::try_unfold(call, |mut call| async { Ok(Some((call.next().await?, call))) }).boxed()
     }
 
-    pub async fn report(&self, connections: &Connections) -> Infallible {
+    pub async fn report(&self, connections: &Connections) -> ! {
         let mut changes = connections.subscribe();
         let mut refused = connections.refused_total.load(Ordering::Relaxed);
         loop {

@@ -1,6 +1,5 @@
 //! Sends and receives the frames of a link, and notices when the other server falls silent.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -79,7 +78,7 @@ impl Sender {
         queues: Queues,
         stream: impl AsyncRead + AsyncWrite,
         mut on_frame: impl FnMut(u64, Content),
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         let (mut reader, writer) = tokio::io::split(stream);
         let has_heard = AtomicBool::new(false);
         let reading = async {
@@ -96,7 +95,7 @@ impl Sender {
         }
     }
 
-    async fn send_heartbeats(&self, has_heard: &AtomicBool) -> Result<Infallible> {
+    async fn send_heartbeats(&self, has_heard: &AtomicBool) -> Result<!> {
         let mut missed = 0;
         while missed < MISSED_HEARTBEATS_MAX {
             tokio::time::sleep(HEARTBEAT_EVERY).await;
@@ -108,7 +107,7 @@ impl Sender {
 }
 
 impl Queues {
-    async fn write_to(mut self, mut writer: impl AsyncWrite + Unpin) -> Result<Infallible> {
+    async fn write_to(mut self, mut writer: impl AsyncWrite + Unpin) -> Result<!> {
         loop {
             let first = tokio::select! {
                 biased;

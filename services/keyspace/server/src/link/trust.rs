@@ -1,6 +1,5 @@
 //! The TLS of a link: both ends have to be servers of keyspaces of this cluster, for as long as it lasts.
 
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
@@ -31,7 +30,7 @@ impl Peer {
     }
 
     /// Fails when it has expired, or its authority was replaced.
-    pub async fn keep_checking(&self, config: &Config) -> Result<Infallible> {
+    pub async fn keep_checking(&self, config: &Config) -> Result<!> {
         let not_after = pki::validity_in(&self.0)?.not_after;
         loop {
             tokio::time::sleep(CHECKED_EVERY).await;

@@ -32,7 +32,7 @@ async fn slow_uploads_all_arrive_and_delay_no_other_tenant() {
     let upload_slowly = async |number: usize| {
         let object = Object { share: share.clone(), ..Object::new(&client, number, number.is_multiple_of(2)) };
         let data = &NOISE[number..][..if number < CLIENTS - 3 { 1_100_000 } else { 4_500_000 }];
-        let mut upload = object.begin_upload(Some(data.len()).filter(|_| !number.is_multiple_of(3))).await.unwrap();
+        let mut upload = object.begin_upload((!number.is_multiple_of(3)).then_some(data.len())).await.unwrap();
         for frame in data.chunks(16_000) {
             upload.write(frame).await.unwrap();
             sleep(SECOND).await;

@@ -1,5 +1,6 @@
 //! [`Writer`]: a client that alone changes its keys, through any gateway, and so knows what each may have.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,7 @@ impl Writer {
             let (client, key) = (Arc::clone(&self.random.pick(&gateways.borrow()).1), self.random.index(KEYS));
             let outcome = timeout(ANSWER_WITHIN, self.step(&client, key)).await.expect("a request has not ended");
             if let Err(error) = outcome {
-                assert!(matches!(error.code, Code::ServiceUnavailable | Code::InsufficientStorage), "{error:?}");
+                assert_matches!(error.code, Code::ServiceUnavailable | Code::InsufficientStorage, "{error:?}");
             }
             sleep(self.random.duration(Duration::ZERO, Duration::from_millis(200))).await;
         }

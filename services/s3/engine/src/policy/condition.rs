@@ -75,7 +75,7 @@ enum Test {
 impl Condition {
     pub fn parse(operator: &str, key_name: &str, values: Vec<String>) -> Result<Condition> {
         let (key, key_type) = parse_key(key_name)?;
-        let base = operator.strip_suffix("IfExists").unwrap_or(operator);
+        let base = operator.trim_suffix("IfExists");
         let is_negated = base.contains("Not");
         let (test, fits_key) = match base {
             "StringEquals" | "StringNotEquals" => (Test::Equals(values), key != Key::Time && key_type != Type::Address),

@@ -1,5 +1,6 @@
 //! Programs that fail if a change is lost, happens twice, or is seen out of order.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -53,7 +54,7 @@ pub async fn replace_files(process: Process) {
 pub async fn use_deleted_files(process: Process) {
     for round in 0..ROUNDS {
         let (handle, line) = (process.open("deleted", true).await, format!("<{} {round}>", process.id));
-        assert!(matches!(process.remove("deleted").await, Ok(()) | Err(Errno::NOENT)));
+        assert_matches!(process.remove("deleted").await, Ok(()) | Err(Errno::NOENT));
         process.write(handle, None, &line).await.unwrap();
         assert_eq!(process.read(handle).await.unwrap().matches(&line).count(), 1);
         process.close(handle).await.unwrap();

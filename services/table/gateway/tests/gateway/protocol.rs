@@ -1,6 +1,6 @@
 //! Signatures, headers, and senders that are slow or send nonsense.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::store::{Signer, Store, in_shop, index, item, key, merged, table};
 
 /// A request that names a valid key, sends some bytes, and then nothing more.
 fn stalling_request(bytes: usize) -> Request<impl Body<Data = Bytes> + Unpin> {
-    let frames = stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; bytes])))]).chain(stream::pending());
+    let frames = stream::iter([Ok::<_, !>(Frame::data(Bytes::from(vec![0; bytes])))]).chain(stream::pending());
     Signer { secret: "unknown", ..Signer::default() }.request("PutItem", "").map(|_| StreamBody::new(frames))
 }
 
@@ -161,7 +161,7 @@ async fn no_wrong_member_causes_a_panic_or_a_server_error() {
                 let mut parameters = parameters.clone();
                 *parameters.pointer_mut(&pointer).unwrap() = value.clone();
                 let answer = store.call(operation, parameters).await;
-                assert!(matches!(answer.status, 200 | 400), "{operation} with {value} at {pointer}: {answer:?}");
+                assert_matches!(answer.status, 200 | 400, "{operation} with {value} at {pointer}: {answer:?}");
             }
         }
     }

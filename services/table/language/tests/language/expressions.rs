@@ -190,7 +190,7 @@ fn the_deepest_trees_need_a_quarter_of_the_stack_of_a_thread() {
         let nest = |opening: &str, core: &str, depth| format!("{}{core}{}", opening.repeat(depth), ")".repeat(depth));
         let update = Update::parse_with_values(&format!("SET a = {}", nest("if_not_exists(b,", ":v", 31)), &values);
         let condition = Condition::parse_with_values(&nest("NOT(", "a <> :v", 299), &values);
-        let bytes = postcard::to_allocvec(&(update.unwrap(), condition.unwrap())).unwrap();
+        let bytes = postcard::to_vec(&(update.unwrap(), condition.unwrap())).unwrap();
         let (update, condition): (Update, Condition) = postcard::from_bytes(&bytes).unwrap();
         let deep_item = update.apply(&Item::new(), None).unwrap().unwrap();
         assert_eq!(condition.holds(&deep_item), Ok(true));

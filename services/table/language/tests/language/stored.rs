@@ -44,7 +44,7 @@ proptest! {
 
     #[test]
     fn an_item_is_stored_in_twice_its_size(item in btree_map("[a-z]{3}", values(), 0..4)) {
-        let bytes = postcard::to_allocvec(&item).unwrap();
+        let bytes = postcard::to_vec(&item).unwrap();
         prop_assert!(bytes.len() <= 2 * item_bytes(&item) + 3);
         prop_assert_eq!(postcard::from_bytes::<Item>(&bytes).unwrap(), item);
     }
@@ -72,7 +72,7 @@ fn an_item_has_its_golden_bytes_and_size() {
     ];
     let item = item([("a", Value::List(values))]);
     let golden_bytes = "01 0161 0508 000178 011d82 0201ff 0301 0601016d04 07020179017a 080200000283 09010107";
-    assert_bytes(postcard::to_allocvec(&item).unwrap(), golden_bytes);
+    assert_bytes(postcard::to_vec(&item).unwrap(), golden_bytes);
     assert_eq!(item_bytes(&item), 30);
 }
 
@@ -90,7 +90,7 @@ fn a_definition_has_its_golden_bytes() {
         notes: "n".into(),
     };
     let golden_bytes = "0174 017000 01017301 01 0169 01 01620200 02010178 010165 00 016e";
-    assert_bytes(postcard::to_allocvec(&definition).unwrap(), golden_bytes);
+    assert_bytes(postcard::to_vec(&definition).unwrap(), golden_bytes);
 }
 
 #[test]
@@ -110,11 +110,11 @@ fn conditions_have_their_golden_bytes() {
     ];
     for (text, golden_bytes) in cases {
         let condition = Condition::parse_with_values(text, &item([(":v", string("S"))])).unwrap();
-        assert_bytes(postcard::to_allocvec(&condition).unwrap(), golden_bytes);
+        assert_bytes(postcard::to_vec(&condition).unwrap(), golden_bytes);
     }
     let path = |name| Operand::Path(Path::of_attribute(name).unwrap());
     let condition = Condition::joining(vec![Test::Lacks(path("a"), path("b"))], Junction::And).unwrap();
-    assert_bytes(postcard::to_allocvec(&condition).unwrap(), "01 0008 00016100 00016200");
+    assert_bytes(postcard::to_vec(&condition).unwrap(), "01 0008 00016100 00016200");
 }
 
 #[test]
@@ -127,6 +127,6 @@ fn updates_have_their_golden_bytes() {
     ];
     for (text, golden_bytes) in cases {
         let update = Update::parse_with_values(text, &item([(":v", Value::StringSet(["S".into()].into()))])).unwrap();
-        assert_bytes(postcard::to_allocvec(&update).unwrap(), golden_bytes);
+        assert_bytes(postcard::to_vec(&update).unwrap(), golden_bytes);
     }
 }

@@ -3,7 +3,6 @@
 //! If a former owner has passed any on meanwhile, it has to wait once more.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
@@ -21,7 +20,7 @@ use crate::storage::Storage;
 use crate::survey::{ask_each, wait_for_outboxes};
 
 impl<S: Storage> HeldPart<S> {
-    pub(super) async fn activate_indexes(self: Arc<Self>, mut surveys: Surveys) -> Infallible {
+    pub(super) async fn activate_indexes(self: Arc<Self>, mut surveys: Surveys) -> ! {
         // It is kept over the rounds, since each may miss a range that is moving.
         let mut progress: BTreeMap<Target, Ranges> = BTreeMap::new();
         loop {

@@ -2,7 +2,6 @@
 //! the next holder plans anew.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,9 +32,9 @@ const RANDOM_BORDERS: u32 = 16;
 type Immovable = BTreeMap<(Target, u8), Instant>;
 
 impl<S: Storage> HeldPart<S> {
-    pub(super) async fn move_ranges(self: Arc<Self>, mut surveys: Surveys) -> Infallible {
+    pub(super) async fn move_ranges(self: Arc<Self>, mut surveys: Surveys) -> ! {
         if self.options.moves_constantly {
-            return self.move_at_random(surveys).await;
+            self.move_at_random(surveys).await;
         }
         let mut immovable = Immovable::new();
         let mut sizes_at_rest = Vec::new();
@@ -119,7 +118,7 @@ impl<S: Storage> HeldPart<S> {
         join_all(announcements).await;
     }
 
-    async fn move_at_random(&self, surveys: Surveys) -> Infallible {
+    async fn move_at_random(&self, surveys: Surveys) -> ! {
         let mut random = Prng::new(self.storage.random());
         loop {
             sleep(RANDOM_MOVES_EVERY).await;

@@ -1,6 +1,5 @@
 //! Brings the messages of one outbox to their receiver.
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +31,7 @@ struct Link {
 }
 
 impl<S: Storage> HeldPart<S> {
-    pub(super) async fn deliver_to(self: Arc<Self>, receiver: u8) -> Infallible {
+    pub(super) async fn deliver_to(self: Arc<Self>, receiver: u8) -> ! {
         let mut link = Link { receiver, opening: None, last_progress: Instant::now() };
         loop {
             self.has_messages[usize::from(receiver)].notified().await;

@@ -1,6 +1,5 @@
 //! Part 0 creates the store, admits a restored one, and adds the parts whose volumes appear.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ impl Survey {
 }
 
 impl<S: Storage> HeldPart<S> {
-    pub(super) async fn follow_parts(self: Arc<Self>, surveys: watch::Sender<Arc<Survey>>) -> Infallible {
+    pub(super) async fn follow_parts(self: Arc<Self>, surveys: watch::Sender<Arc<Survey>>) -> ! {
         let began = Instant::now();
         loop {
             let former = Arc::clone(&surveys.borrow());

@@ -1,7 +1,6 @@
 //! What every part does by itself from time to time. An idle part writes only its date.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ const SESSION_SILENCE_MAX: Duration = Duration::from_secs(60);
 struct Pause(Duration);
 
 impl<S: Storage> HeldPart<S> {
-    pub(super) async fn keep_up(self: Arc<Self>) -> Infallible {
+    pub(super) async fn keep_up(self: Arc<Self>) -> ! {
         let mut from_space_id = 0;
         let mut pause = Pause(TICK);
         let mut date_saved_at = Instant::now();
@@ -46,7 +45,7 @@ impl<S: Storage> HeldPart<S> {
         }
     }
 
-    pub(super) async fn fill_indexes(self: Arc<Self>) -> Infallible {
+    pub(super) async fn fill_indexes(self: Arc<Self>) -> ! {
         let mut pause = Pause(TICK);
         let mut survey_due_at = Instant::now();
         loop {
@@ -58,7 +57,7 @@ impl<S: Storage> HeldPart<S> {
         }
     }
 
-    pub(super) async fn cancel_late_transactions(self: Arc<Self>) -> Infallible {
+    pub(super) async fn cancel_late_transactions(self: Arc<Self>) -> ! {
         // The number of the last transaction at each of the last ticks.
         let mut last_numbers = VecDeque::new();
         let mut first_undecided = 1;
@@ -78,7 +77,7 @@ impl<S: Storage> HeldPart<S> {
         }
     }
 
-    pub(super) async fn end_silent_sessions(self: Arc<Self>) -> Infallible {
+    pub(super) async fn end_silent_sessions(self: Arc<Self>) -> ! {
         loop {
             let open_sessions = self.peek(ListSessions).await.unwrap_or_default();
             let last_uses: BTreeMap<u64, Instant> = {

@@ -1,5 +1,7 @@
 //! The space of stored answers, and the errors of requests that give up.
 
+use std::assert_matches;
+
 use futures::future::try_join_all;
 use holdfast_table_engine::{AnyCall, Error, Write};
 use tokio::time::sleep;
@@ -44,9 +46,9 @@ fn a_read_that_a_lock_outlasts_gets_an_error_that_clients_repeat() {
             sleep(SECOND).await;
             world.state().loses = |_, call| matches!(call, AnyCall::Deliver(_));
             let item = client.get(SERVER, &table, &key(id_on(&table, 1))).await;
-            assert!(matches!(item, Err(Error::Unavailable(_))), "{item:?}");
+            assert_matches!(item, Err(Error::Unavailable(_)));
             let page = read_pages(&client, &table, None, SCAN, 10).await;
-            assert!(matches!(page, Err(Error::Unavailable(_))), "{page:?}");
+            assert_matches!(page, Err(Error::Unavailable(_)));
         };
         let _ = tokio::join!(client.transact(SERVER, writes.into(), None), reads);
     });

@@ -1,5 +1,7 @@
 //! Changes of tables and keys, while a part has an outdated copy of them.
 
+use std::assert_matches;
+
 use holdfast_table_engine::{Access, AccessKey, AnyCall, Change, Error, Write};
 use holdfast_table_parts::Freshness;
 use tokio::time::{Instant, sleep};
@@ -42,8 +44,8 @@ fn a_table_is_not_created_again_while_a_part_accepts_writes_for_the_former_one()
         let former = create(&client, "a", Vec::new()).await;
         sleep(SECOND).await;
         world.state().loses = |_, call| matches!(call, AnyCall::Deliver(_));
-        assert!(matches!(client.delete_table(SERVER, "a").await, Err(Error::Unavailable(_))));
-        assert!(matches!(client.create_table(SERVER, definition("a", Vec::new())).await, Err(Error::Throttled(_))));
+        assert_matches!(client.delete_table(SERVER, "a").await, Err(Error::Unavailable(_)));
+        assert_matches!(client.create_table(SERVER, definition("a", Vec::new())).await, Err(Error::Throttled(_)));
         world.state().loses = |_, _| false;
         create(&client, "a", Vec::new()).await;
         for id in 0..30 {

@@ -1,5 +1,7 @@
 //! Full parts, long outboxes, and the limits of a store at their values.
 
+use std::assert_matches;
+
 use futures::future::join_all;
 use holdfast_table_engine::catalogue::TABLES_MAX;
 use holdfast_table_engine::tokens::TOKEN_TABLE;
@@ -43,11 +45,11 @@ fn a_full_part_reads_and_deletes_and_then_takes_items_again() {
         let client = world.client();
         let table = create(&client, "a", vec![global_index("g")]).await;
         world.state().volumes[0].room.quota_bytes = 4_000_000;
-        assert!(matches!(fill(&client, &table).await, (20, Error::Full(_))));
-        assert!(matches!(
+        assert_matches!(fill(&client, &table).await, (20, Error::Full(_)));
+        assert_matches!(
             client.transact(SERVER, vec![(table.clone(), put_long(99, 1))], None).await,
             Err(Error::Full(_))
-        ));
+        );
         client.transact(SERVER, vec![(table.clone(), Write::new(key(0), Change::Get))], None).await.unwrap();
         client.write(SERVER, &table, put_long(0, 99_999)).await.unwrap();
         enable_expiry(&client, "a").await.unwrap();
@@ -145,7 +147,7 @@ fn a_transaction_of_4_mb_reaches_twenty_global_indexes() {
             let client = world.client();
             let table = create(&client, "a", (0..20).map(|name| global_index(&name.to_string())).collect()).await;
             let writes = |count| (0..count).map(|id| (table.clone(), put_long(id, 409_000))).collect();
-            assert!(matches!(client.transact(SERVER, writes(11), None).await, Err(Error::Invalid(_))));
+            assert_matches!(client.transact(SERVER, writes(11), None).await, Err(Error::Invalid(_)));
             client.transact(SERVER, writes(10), None).await.unwrap();
             sleep(60 * SECOND).await;
             assert_eq!(all_ids(&client, &table, Some(19)).await, Vec::from_iter(0..10));
@@ -218,7 +220,7 @@ fn a_new_part_gets_a_thousand_tables_with_their_tags() {
         for name in 0..TABLES_MAX {
             client.create_table(SERVER, with_tags(name)).await.unwrap();
         }
-        assert!(matches!(client.create_table(SERVER, with_tags(TABLES_MAX)).await, Err(Error::LimitExceeded(_))));
+        assert_matches!(client.create_table(SERVER, with_tags(TABLES_MAX)).await, Err(Error::LimitExceeded(_)));
         world.add_volume(Map::new()).await;
         sleep(5 * SECOND).await;
         assert_eq!(world.reports().await[1].catalogue.tables, TABLES_MAX);
@@ -291,7 +293,7 @@ fn an_overfull_part_coordinates_reads_deletions_and_repetitions() {
         transact(put_long(1, 1), Some("token")).await.unwrap();
         transact(Write::new(key(1), Change::Get), None).await.unwrap();
         transact(delete(1), None).await.unwrap();
-        assert!(matches!(transact(put_long(2, 1), None).await, Err(Error::Full(_))));
+        assert_matches!(transact(put_long(2, 1), None).await, Err(Error::Full(_)));
     });
 }
 
@@ -312,7 +314,7 @@ fn an_overfull_part_has_a_limited_space_for_the_tokens_of_deletions() {
         for number in 0..30 {
             refusals.extend(transact(delete(0), &format!("token {number}")).await.err());
         }
-        assert!(matches!(refusals[..], [Error::Full(_), ..]), "{refusals:?}");
+        assert_matches!(refusals[..], [Error::Full(_), ..], "{refusals:?}");
         sleep(700 * SECOND).await;
         transact(delete(1), "after the others have expired").await.unwrap();
     });

@@ -1,5 +1,6 @@
 //! Clients that append to the lists of a few items, and read them in every way.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -135,8 +136,9 @@ pub fn assert_transient(error: &Error) {
     match error {
         Error::Cancelled(reasons) => reasons.iter().flatten().for_each(assert_transient),
         Error::Unavailable(message) => assert!(!message.contains("damaged"), "{message}"),
-        _ => assert!(
-            matches!(error, Error::Conflict | Error::TokenInUse | Error::Throttled(_) | Error::Full(_)),
+        _ => assert_matches!(
+            error,
+            Error::Conflict | Error::TokenInUse | Error::Throttled(_) | Error::Full(_),
             "{error}"
         ),
     }

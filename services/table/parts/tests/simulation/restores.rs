@@ -1,5 +1,6 @@
 //! Volumes from snapshots.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use holdfast_table_engine::{AnyCall, Error};
@@ -32,8 +33,9 @@ pub fn parts_that_are_not_one_store_are_not_served() {
             (vec![Map::new(), late_1.clone()], "part 1 has data that part 0 does not know"),
         ] {
             let restored = World::restore(3, volumes).await;
-            assert!(
-                matches!(restored.client().get(SERVER, &table, &key(0)).await, Err(Error::Unavailable(_))),
+            assert_matches!(
+                restored.client().get(SERVER, &table, &key(0)).await,
+                Err(Error::Unavailable(_)),
                 "{problem}"
             );
             let status = restored.client().status().await.unwrap();
@@ -84,7 +86,7 @@ pub fn a_cancelled_transaction_is_in_no_snapshot() {
             sleep(SECOND).await;
             world.snapshot()
         });
-        assert!(matches!(result, Err(Error::Throttled(_))), "{result:?}");
+        assert_matches!(result, Err(Error::Throttled(_)));
 
         let restored = World::restore(2, snapshot).await;
         sleep(20 * SECOND).await;

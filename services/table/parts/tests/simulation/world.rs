@@ -1,7 +1,6 @@
 //! [`World`]: the volumes of a store, their holders, and the network between them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +45,7 @@ pub struct Volume {
     sequence: u64,
     epoch: u64,
     holder: Option<Arc<HeldPart<Opening>>>,
-    task: Option<JoinHandle<Infallible>>,
+    task: Option<JoinHandle<!>>,
     pub room: Room,
     pub clock_offset_ms: i64,
     /// Beyond the usual one.

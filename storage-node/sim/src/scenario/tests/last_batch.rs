@@ -1,5 +1,7 @@
 //! The last batch of a log is bad after a power failure.
 
+use std::assert_matches;
+
 use holdfast_storage_node_metadata::command::{Command, UpdateDisk};
 use holdfast_storage_node_shard::DoubtReport;
 
@@ -65,7 +67,7 @@ fn the_wait_ends_with_a_declared_loss_or_at_its_limit_and_is_reported() {
         start(world, &[SPOILED, BEHIND]).unwrap();
         let awaited = [world.hosts[INTACT].shard_id()];
         assert!(!is_led(world));
-        assert!(matches!(&doubts(world)[0], DoubtReport::Waiting { shards, .. } if *shards == awaited));
+        assert_matches!(&doubts(world)[0], DoubtReport::Waiting { shards, .. } if *shards == awaited);
         if is_declared_lost {
             let disk = world.hosts[INTACT].disk_id;
             let update = UpdateDisk { disk, capacity_bytes: 1 << 30, free_bytes: 0, failed: true };
@@ -73,7 +75,7 @@ fn the_wait_ends_with_a_declared_loss_or_at_its_limit_and_is_reported() {
         }
         world.run_for(if is_declared_lost { ELECTED_WITHIN } else { TAIL_WAIT_MAX }).unwrap();
         assert!(is_led(world));
-        assert!(matches!(doubts(world)[..], [DoubtReport::Dropped { .. }]));
+        assert_matches!(doubts(world)[..], [DoubtReport::Dropped { .. }]);
     }
 }
 
@@ -92,6 +94,8 @@ fn nothing_waits_if_all_hosts_return() {
 
 #[cfg(debug_assertions)]
 mod planted {
+    use std::assert_matches;
+
     use holdfast_storage_node_consensus::bugs as consensus;
     use holdfast_storage_node_store::bugs as store;
     use holdfast_testkit_planted::with;
@@ -102,7 +106,7 @@ mod planted {
     fn a_lost_write_is_found() {
         for bug in [store::BAD_TAIL_IS_TORN, store::DOUBT_NOT_STORED, consensus::DOUBTFUL_VOTE_COUNTS] {
             let outcome = with(bug, the_intact_replica_returns_late);
-            assert!(matches!(outcome, Err(Failure::Incorrect(_))), "{}: {outcome:?}", bug.name());
+            assert_matches!(outcome, Err(Failure::Incorrect(_)), "{}: {outcome:?}", bug.name());
         }
     }
 

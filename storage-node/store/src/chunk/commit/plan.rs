@@ -293,7 +293,7 @@ struct SlotWrites {
     written: u16,
     zeroed: u16,
     /// The new data, each run with its first block in the slot.
-    changed: SmallVec<[(u64, Bytes); 4]>,
+    changed: SmallVec<(u64, Bytes), 4>,
 }
 
 impl SlotWrites {

@@ -1,5 +1,7 @@
 //! Corruption of each kind of block, with the outcome that the caller sees.
 
+use std::assert_matches;
+
 use crate::chunk::layout::{BlockNumber, Named, SLOT_BYTES};
 use crate::chunk::page::LEAF_BLOCKS;
 use crate::chunk::tests::harness::{Fixture, group, replica, state, write, zero};
@@ -136,7 +138,7 @@ fn a_rotten_state_damages_the_group() {
     let at = offset(&fixture, state_slot.unwrap());
     fixture.disk.rot(at);
     let found = fixture.reopen();
-    assert!(matches!(&found[0].damage, Some(Damage::Checkpoint { reason }) if reason.contains("state")));
+    assert_matches!(&found[0].damage, Some(Damage::Checkpoint { reason }) if reason.contains("state"));
     assert_eq!((found[0].group, found[0].replica, found[0].index), (group(0), replica(1), 3));
     assert_eq!(fixture.chunks.checkpoint(group(0), 3, 30, state(3, 0)), Err(StoreError::Damaged));
     assert_eq!(read_fails(&mut fixture, 8, 4), ReadError::Corrupt { first_block: 8, count: 4 });
@@ -208,7 +210,7 @@ fn an_old_header_whose_slots_have_a_new_owner_damages_only_its_group() {
     fixture.disk.rot(at);
     let found = fixture.reopen();
     let damage = |id| found.iter().find(|found| found.group == group(id)).unwrap().damage.clone();
-    assert!(matches!(damage(0), Some(Damage::Checkpoint { .. })), "{:?}", damage(0));
+    assert_matches!(damage(0), Some(Damage::Checkpoint { .. }));
     assert_eq!(damage(1), None);
     for n in 0..16 {
         fixture.read(group(1), n * 256, 256);
@@ -229,8 +231,8 @@ fn a_failed_write_fails_the_disk_and_every_read_in_flight() {
     let error = DeviceError::Flush { reason: "gone".to_owned() };
     fixture.chunks.on_completion(header.id(), Err(error));
     let events = fixture.chunks.take_events();
-    assert!(matches!(&events[0], StoreEvent::Read { token: 99, result: Err(ReadError::Failed) }));
-    assert!(matches!(&events[1], StoreEvent::Failed { reason } if reason.contains("gone")));
+    assert_matches!(&events[0], StoreEvent::Read { token: 99, result: Err(ReadError::Failed) });
+    assert_matches!(&events[1], StoreEvent::Failed { reason } if reason.contains("gone"));
     assert_eq!(fixture.chunks.checkpoint(group(0), 9, 0, state(1, 0)), Err(StoreError::Failed));
     assert!(fixture.chunks.take_ops().is_empty());
 }

@@ -1,6 +1,7 @@
 //! Deltas between two groups with one log: whatever the receiver had, and wherever it lost power, it ends up equal to
 //! the sender.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -414,7 +415,7 @@ fn without_one_slot(n: usize) -> Result<(), InstallError> {
 #[test]
 fn a_map_that_differs_from_the_senders_is_refused_and_can_be_completed() {
     for n in 0..5 {
-        assert!(matches!(without_one_slot(n), Err(InstallError::Hash { .. })));
+        assert_matches!(without_one_slot(n), Err(InstallError::Hash { .. }));
     }
     let log = log(3, 40);
     let mut receiver = fixture(1, &log, 10);
@@ -427,7 +428,7 @@ fn a_map_that_differs_from_the_senders_is_refused_and_can_be_completed() {
     assert_eq!(receiver.finish_install(&whole, &log), Err(StoreError::Busy.into()), "the slots are not committed");
     receiver.commit_install();
     receiver.process_pending();
-    assert!(matches!(receiver.finish_install(&whole, &log), Err(InstallError::Hash { .. })));
+    assert_matches!(receiver.finish_install(&whole, &log), Err(InstallError::Hash { .. }));
     assert!(receiver.install(&whole, &log, 50, u64::MAX).1);
     receiver.process_pending();
     receiver.check_leaks();
@@ -470,7 +471,7 @@ fn the_hash_detects_tombstones_that_were_forgotten_too_early() {
     }
     receiver.commit_install();
     receiver.process_pending();
-    assert!(matches!(receiver.finish_install(&early, &log), Err(InstallError::Hash { .. })));
+    assert_matches!(receiver.finish_install(&early, &log), Err(InstallError::Hash { .. }));
     // The full comparison removes slots that the sender does not have.
     let removed = InstalledSlot { slot: 0, index: 0, present: 0, data: Bytes::new(), checksums: [].into() };
     receiver.chunks.install(group(0), 3, removed).unwrap();

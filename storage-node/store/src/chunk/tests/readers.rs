@@ -1,5 +1,7 @@
 //! Reads in flight while checkpoints overwrite and free the slots that they read from.
 
+use std::assert_matches;
+
 use crate::chunk::Kept;
 use crate::chunk::layout::{BlockNumber, Named};
 use crate::chunk::tests::harness::{Fixture, group, replica, state, write, zero};
@@ -26,7 +28,7 @@ fn first_slot(fixture: &mut Fixture) -> BlockNumber {
 
 /// Completes everything except the read that is the first operation in flight.
 fn complete_others(fixture: &mut Fixture) {
-    assert!(matches!(fixture.in_flight[0].op, DeviceOp::Read { .. }));
+    assert_matches!(fixture.in_flight[0].op, DeviceOp::Read { .. });
     while fixture.in_flight.len() > 1 {
         fixture.complete(1);
     }

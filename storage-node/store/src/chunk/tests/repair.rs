@@ -1,5 +1,6 @@
 //! Corrupt blocks are replaced with another replica's: immediately for reads, durably with the next checkpoint.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use holdfast_testkit_random::Prng;
@@ -76,7 +77,7 @@ fn read_healing(fixture: &mut Fixture, first: u64, count: u32) -> BTreeSet<u64> 
         for slot in corrupt(fixture) {
             let copy = copy_at(fixture, slot, last);
             let result = repair(fixture, slot, copy);
-            assert!(matches!(result, RepairResult::Repaired { missing: 0, .. }), "{result:?}");
+            assert_matches!(result, RepairResult::Repaired { missing: 0, .. });
             healed.insert(slot);
         }
     }
@@ -360,7 +361,7 @@ fn scrub(fixture: &mut Fixture) -> u64 {
                     Some(snapshot) => repair_snapshot(fixture, snapshot, slot, copy),
                     None => repair(fixture, slot, copy),
                 };
-                assert!(matches!(result, RepairResult::Repaired { missing: 0, .. }), "{result:?}");
+                assert_matches!(result, RepairResult::Repaired { missing: 0, .. });
             }
         }
         if finished {

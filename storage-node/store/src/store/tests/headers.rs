@@ -1,5 +1,7 @@
 //! One bad sector in the table of groups: the disk still opens, and keeps its votes.
 
+use std::assert_matches;
+
 use super::misread::{Fault, Misread};
 use super::*;
 
@@ -49,7 +51,7 @@ fn a_region_without_a_second_header_gets_one_at_the_next_start() {
     assert!(Store::open(&device).is_ok());
     disk.device.corrupt(copy + 100, 1);
     let refused = Store::open(&disk.device).err().unwrap();
-    assert!(matches!(refused, OpenError::Damaged { what: "the header of the chunk region", .. }), "{refused}");
+    assert_matches!(refused, OpenError::Damaged { what: "the header of the chunk region", .. }, "{refused}");
 }
 
 /// Group 1 votes, then other groups write until the log has released the batch that contained the vote.

@@ -1,5 +1,7 @@
 //! Payloads in slots: how often they are written and flushed, how much space they use, and what their loss means.
 
+use std::assert_matches;
+
 use super::*;
 use crate::group::{APPEND_BYTES_MAX, PayloadAt};
 
@@ -49,11 +51,12 @@ fn a_long_payload_is_written_once_and_flushed_with_its_batch() {
     disk.store.on_completion(payload, Ok(Bytes::new()));
     assert_eq!(disk.store.take_events(), []);
     let flush = disk.round();
-    assert!(matches!(flush.as_slice(), [DeviceOp::Flush { .. }]), "{flush:?}");
+    assert_matches!(flush.as_slice(), [DeviceOp::Flush { .. }], "{flush:?}");
     assert_eq!(disk.store.take_events(), [StoreEvent::Flushed { group: group(1), sequence: 1 }]);
     let next = disk.round();
-    assert!(
-        matches!(next.as_slice(), [DeviceOp::Write { durable: true, .. }]),
+    assert_matches!(
+        next.as_slice(),
+        [DeviceOp::Write { durable: true, .. }],
         "without payloads in slots the write itself is durable: {next:?}"
     );
 
@@ -121,7 +124,7 @@ fn a_refused_append_takes_no_slots() {
     let before = disk.store.usage();
     let mut refused = long(1, 1, 1, 0, vec![1; SLOT]);
     refused.records[0].header = vec![0; (64 << 10) + 1].into();
-    assert!(matches!(disk.store.append(refused), Err(AppendError::TooLarge { .. })));
+    assert_matches!(disk.store.append(refused), Err(AppendError::TooLarge { .. }));
     assert_eq!(disk.store.usage(), before);
     // If the second record finds no space, the space of the first is released too.
     for index in (1..).step_by(2) {

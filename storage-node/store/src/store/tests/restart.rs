@@ -1,5 +1,7 @@
 //! Starts that find lost data, and the starts after them.
 
+use std::assert_matches;
+
 use super::misread::{Fault, Misread};
 use super::payload::long;
 use super::*;
@@ -106,7 +108,7 @@ fn later_starts_find_the_same() {
         disk.device.corrupt(place, 1);
         let mut disk = disk.reopen();
         let loss_report = disk.loss_report();
-        assert!(matches!(loss_report.damage, Some(Damage::Log { .. })), "byte {place}: {loss_report:?}");
+        assert_matches!(loss_report.damage, Some(Damage::Log { .. }), "byte {place}: {loss_report:?}");
         // Only the start itself has written to the disk.
         disk = disk.reopen();
         assert_eq!(disk.loss_report(), loss_report, "byte {place}, a crash after the start");
@@ -322,7 +324,7 @@ fn a_disk_that_disappears_while_its_log_is_read_is_not_damaged() {
     disk.create(1);
     let at = disk.flushed(append(1, 1, 1, vec![1; BLOCK]));
     let refused = Store::open(&Misread { disk: disk.device.fork(), at, fault: Fault::Gone }).err().unwrap();
-    assert!(matches!(refused, OpenError::Io(_)), "{refused}");
+    assert_matches!(refused, OpenError::Io(_), "{refused}");
     assert_eq!(disk.reopen().groups[0].damage, None);
 }
 

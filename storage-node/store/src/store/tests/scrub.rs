@@ -1,5 +1,6 @@
 //! The log is corrupted while it is in use.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use super::*;
@@ -92,7 +93,7 @@ impl Owner {
             if events.iter().any(|event| matches!(event, RepairEvent::Scrubbed { finished: true, .. })) {
                 return;
             }
-            assert!(matches!(events.as_slice(), [RepairEvent::Scrubbed { bytes: 1.., .. }]), "{events:?}");
+            assert_matches!(events.as_slice(), [RepairEvent::Scrubbed { bytes: 1.., .. }], "{events:?}");
         }
     }
 }
@@ -152,5 +153,5 @@ fn a_damaged_segment_is_found_until_it_is_released() {
         owner.disk.store.take_repair_events();
     }
     let disk = owner.disk.reopen();
-    assert!(matches!(disk.groups[0].damage, Some(Damage::Log { .. })), "{:?}", disk.groups[0].damage);
+    assert_matches!(disk.groups[0].damage, Some(Damage::Log { .. }));
 }

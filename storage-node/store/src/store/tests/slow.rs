@@ -1,5 +1,7 @@
 //! A disk on which one operation is slow: all others proceed.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -20,7 +22,7 @@ fn write_beside_a_slow_read() {
     disk.run();
     disk.store.read(group(1), 0, 1, 77);
     let slow = disk.store.take_ops();
-    assert!(matches!(slow.as_slice(), [DeviceOp::Read { .. }]), "{slow:?}");
+    assert_matches!(slow.as_slice(), [DeviceOp::Read { .. }], "{slow:?}");
     // The checkpoint of group 1 waits for the read. No other group waits for that checkpoint.
     disk.store.apply(group(1), 2, write(0, vec![2; BLOCK]));
     disk.store.checkpoint(group(1), 2, state("two")).unwrap();

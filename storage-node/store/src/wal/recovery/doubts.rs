@@ -32,7 +32,7 @@ impl Doubts {
     pub fn read(device: &dyn Device, disk: DiskId, replicas: impl Iterator<Item = ReplicaId>) -> io::Result<Doubts> {
         let notes = Notes::open_area(device, disk, Area::RECOVERY)?;
         let mut tails: BTreeMap<_, _> = replicas.map(|replica| (replica, DoubtfulTail::default())).collect();
-        for record in notes.content().chunks_exact(RECORD_BYTES) {
+        for record in notes.content().as_chunks::<RECORD_BYTES>().0 {
             if let Some(tail) = ReplicaId::from_bytes(take(record, 0)).and_then(|replica| tails.get_mut(&replica)) {
                 tail.hard_state_term = u32_at(record, 16);
                 tail.last_term = u32_at(record, 20);

@@ -137,7 +137,7 @@ impl Source<'_> {
                     }
                     let mut buffer = AlignedBuffer::zeroed(extent.bytes());
                     self.device.read_at(*offset, &mut buffer).map_err(|_| Missing::Unreadable)?;
-                    let mut blocks = buffer.chunks_exact(BLOCK_BYTES).zip(checksums);
+                    let mut blocks = buffer.as_chunks::<BLOCK_BYTES>().0.iter().zip(checksums);
                     if !blocks.all(|(block, checksum)| holdfast_types::block::checksum(block) == *checksum) {
                         return Err(Missing::Other);
                     }

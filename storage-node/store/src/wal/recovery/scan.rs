@@ -159,7 +159,7 @@ impl Scan {
             self.readable = true;
             return Ok(());
         }
-        for (number, block) in buffer.chunks_exact_mut(BLOCK_BYTES).enumerate() {
+        for (number, block) in buffer.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().enumerate() {
             let at = offset + (number * BLOCK_BYTES) as u64;
             match device.read_at(at, block) {
                 Ok(()) => self.readable = true,

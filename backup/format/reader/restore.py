@@ -4,16 +4,16 @@
     pip install -r requirements.txt
     restore.py STORE KEY_FILE BACKUP OUTPUT
 
-Prints the root hash. For a store in S3, copy its objects to a directory first.
+Needs Python 3.15. Prints the root hash. For a store in S3, copy its objects to a directory first.
 """
 
 import json
 import re
 import struct
 import sys
+from compression import zstd
 from pathlib import Path
 
-import zstandard
 from blake3 import blake3
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -92,7 +92,7 @@ class Store:
             file.seek(offset)
             item = unseal(self.key(name.encode()), offset, struct.pack("<I", number), file.read(length))
         require(item[0] in (0, 1), f"{name} has an item with the unknown encoding {item[0]}")
-        return zstandard.ZstdDecompressor().decompressobj().decompress(item[1:]) if item[0] else item[1:]
+        return zstd.decompress(item[1:]) if item[0] else item[1:]
 
 
 def restore(store, backup, output):

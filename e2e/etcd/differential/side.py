@@ -43,7 +43,7 @@ JSON_PATHS = {
 }
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE.value[0]
 
-Answers = Generator[Answer, None, None]
+Answers = Generator[Answer]
 
 
 class Disconnected(Failure):

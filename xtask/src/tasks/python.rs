@@ -7,22 +7,25 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::run::{self, Step};
-use crate::tasks::packages;
 use crate::tasks::tools::utf8;
 use crate::workspace::Workspace;
 
 /// Checks the sources in the current directory, and writes nothing there.
 pub const CHECKS: &str = "ruff check --no-cache && ruff format --no-cache --check && mypy --cache-dir /dev/null .";
+pub const OBSTACLE: &str = "python3 must be Python 3.15 or later, with the module ensurepip";
+/// The version of `.python-version`. Debian's is older, so it is not installed from there.
+const PROBE: &str = "import ensurepip, sys; sys.exit(sys.version_info < (3, 15))";
 
-/// Returns the directory of its programs. `None`: Python is not installed, and cannot be.
+/// Returns the directory of its programs; `None`, after a message, if the host has no such Python.
 pub fn provide(workspace: &Workspace, name: &str, requirements_path: &str) -> Result<Option<PathBuf>> {
     let environment = run::tools_directory(workspace).join(name);
-    let (requirements, installed) =
-        (fs::read_to_string(workspace.root.join(requirements_path))?, environment.join("requirements.txt"));
+    // The probe is part of the record, so that an environment of an older Python is replaced.
+    let requirements = format!("# {PROBE}\n{}", fs::read_to_string(workspace.root.join(requirements_path))?);
+    let installed = environment.join("requirements.txt");
     if !fs::read_to_string(&installed).is_ok_and(|installed| installed == requirements) {
-        // Debian's python3 cannot create an environment without the package python3-venv.
-        let probe = Command::new("python3").args(["-c", "import ensurepip"]).output();
-        if !probe.is_ok_and(|probe| probe.status.success()) && !packages::install_named(workspace, &["python3-venv"])? {
+        let probe = Command::new("python3").args(["-c", PROBE]).current_dir(&workspace.root).output();
+        if !probe.is_ok_and(|probe| probe.status.success()) {
+            eprintln!("== not installed: {requirements_path}: {OBSTACLE}");
             return Ok(None);
         }
         let script =

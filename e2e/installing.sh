@@ -39,8 +39,8 @@ build_node() {
 }
 
 build_java() {
-    mvn --batch-mode --quiet dependency:copy-dependencies
-    javac -Xlint:all -Werror --class-path 'target/dependency/*' ./*.java
+    mvn --batch-mode --quiet enforcer:enforce dependency:copy-dependencies
+    javac --release 25 -Xlint:all -Werror --class-path 'target/dependency/*' ./*.java
 }
 
 build_go() {

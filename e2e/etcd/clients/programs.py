@@ -32,8 +32,8 @@ def build_for_node(directory: Path) -> list[str]:
 
 def build_for_java(directory: Path) -> list[str]:
     shutil.copytree(SOURCES / "java", directory)
-    run_in(directory, "mvn --batch-mode --quiet dependency:copy-dependencies")
-    run_in(directory, "javac -Xlint:all -Werror --class-path target/dependency/* UseJetcd.java")
+    run_in(directory, "mvn --batch-mode --quiet enforcer:enforce dependency:copy-dependencies")
+    run_in(directory, "javac --release 25 -Xlint:all -Werror --class-path target/dependency/* UseJetcd.java")
     return ["java", "--class-path", f"{directory}:{directory}/target/dependency/*", "UseJetcd"]
 
 

@@ -84,7 +84,7 @@ final class UseJetcd {
             response = keys.get(start, option).join();
             List<ByteSequence> page = response.getKvs().stream().map(KeyValue::getKey).toList();
             pages.add(page);
-            start = page.get(page.size() - 1).concat(bytes("\0"));
+            start = page.getLast().concat(bytes("\0"));
         } while (response.isMore());
         expect(List.of(names.subList(0, 10), names.subList(10, 20), names.subList(20, 25)), pages);
     }

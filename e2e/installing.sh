@@ -34,7 +34,7 @@ from_sources() (
 )
 
 build_node() {
-    npm ci --prefer-offline --ignore-scripts --no-audit --no-fund --no-update-notifier --loglevel=error
+    npm ci --engine-strict --prefer-offline --ignore-scripts --no-audit --no-fund --no-update-notifier --loglevel=error
     node_modules/.bin/tsc
 }
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import axe from "axe-core";
 import { type Browser, type BrowserContextOptions, chromium, type Page } from "playwright-core";
-import { output, WAIT_MS } from "./cluster.js";
+import { output, WAIT_MS } from "./cluster.ts";
 
 export const PAGES = [
   "/",
@@ -28,11 +28,13 @@ export async function launch(): Promise<Browser> {
 export class User {
   /** Errors of the script, violations of the content security policy, dialogs, and requests to other sites. */
   readonly faults: string[] = [];
+  readonly page: Page;
+  private readonly origin: string;
 
-  private constructor(
-    readonly page: Page,
-    private readonly origin: string,
-  ) {}
+  private constructor(page: Page, origin: string) {
+    this.page = page;
+    this.origin = origin;
+  }
 
   static async open(browser: Browser, address: URL, options: BrowserContextOptions = {}): Promise<User> {
     const context = await browser.newContext({

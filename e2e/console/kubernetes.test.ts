@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import type { Browser } from "playwright-core";
-import { launch, PAGES, User } from "./browser.js";
-import { eventually, output, type Server, startServer, stopServer } from "./cluster.js";
+import { launch, PAGES, User } from "./browser.ts";
+import { eventually, output, type Server, startServer, stopServer } from "./cluster.ts";
 
 const [SHOP, BANK, SYSTEM] = ["console-shop", "console-bank", "holdfast-system"];
 /** A class of `e2e/values.yaml` that creates a volume without a pod. */

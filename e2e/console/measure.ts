@@ -3,8 +3,8 @@
 import { mkdirSync, readFileSync, truncateSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { launch, User } from "./browser.js";
-import { Cluster } from "./cluster.js";
+import { launch, User } from "./browser.ts";
+import { Cluster } from "./cluster.ts";
 
 const [nodes, volumes = 5000] = process.argv.slice(2).map(Number);
 /** The most that `dev up` starts at first. */
@@ -55,7 +55,7 @@ function shows(user: User, text: string): Promise<unknown> {
 /** The intervals between frames while the page scrolls for three seconds, the longest first. */
 async function scroll(): Promise<number[]> {
   const intervals: number[] = [];
-  for (let last = await new Promise(requestAnimationFrame); intervals.length < 180; ) {
+  for (let last = await new Promise(requestAnimationFrame); intervals.length < 180;) {
     scrollBy(0, 16);
     const now = await new Promise(requestAnimationFrame);
     intervals.push(Math.round(now - last));

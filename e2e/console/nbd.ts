@@ -4,7 +4,11 @@ import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
 
 export class Device {
-  private constructor(private readonly socket: Socket) {}
+  private readonly socket: Socket;
+
+  private constructor(socket: Socket) {
+    this.socket = socket;
+  }
 
   static async open(path: string): Promise<Device> {
     const device = new Device(createConnection(path));

@@ -3,9 +3,9 @@
 
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { DESKTOP, launch, PAGES, PHONE, User } from "./browser.js";
-import { Cluster } from "./cluster.js";
-import { Device } from "./nbd.js";
+import { DESKTOP, launch, PAGES, PHONE, User } from "./browser.ts";
+import { Cluster } from "./cluster.ts";
+import { Device } from "./nbd.ts";
 
 const [directory, readmePicture] = process.argv.slice(2);
 const VARIANTS = [

@@ -5,9 +5,9 @@ import { once } from "node:events";
 import { type IncomingMessage, request } from "node:http";
 import { after, afterEach, before, test } from "node:test";
 import type { Browser } from "playwright-core";
-import { launch, PAGES, User } from "./browser.js";
-import { Cluster, eventually, stopServer } from "./cluster.js";
-import { Device } from "./nbd.js";
+import { launch, PAGES, User } from "./browser.ts";
+import { Cluster, eventually, stopServer } from "./cluster.ts";
+import { Device } from "./nbd.ts";
 
 const MARKUP = `-"'><img src=x onerror=alert(1)><script>alert(2)</script>$(id)`;
 const LABEL = "</code><b>bold</b><img src=x onerror=alert(3)>";

@@ -13,11 +13,11 @@ use_java2() {
 }
 
 use_js2() {
-    node "$CACHE/node/built/use-sdk2.js"
+    node "$CACHE/node/use-sdk2.ts"
 }
 
 use_js3() {
-    node "$CACHE/node/built/use-sdk3.js"
+    node "$CACHE/node/use-sdk3.ts"
 }
 
 use_go2() {
@@ -29,7 +29,7 @@ use_chromium() {
     mkdir --parents .pki/nssdb
     certutil -d sql:.pki/nssdb -N --empty-password
     certutil -d sql:.pki/nssdb -A -n store -t C,, -i "$AWS_CA_BUNDLE"
-    node "$CACHE/node/built/use-chromium.js" "$(command -v chromium)"
+    node "$CACHE/node/use-chromium.ts" "$(command -v chromium)"
 }
 
 # status_of PATH [OPTION...]: prints the status of a request, and leaves the answer in the file `body`. Only a request without a whole

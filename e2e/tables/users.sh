@@ -28,7 +28,7 @@ use_powertools() {
 }
 
 use_js3() {
-    run_program node "$INSTALLED/node/built/use-sdk3.js"
+    run_program node "$INSTALLED/node/use-sdk3.ts"
 }
 
 use_java2() {

@@ -25,9 +25,9 @@ def python_program(file_name: str) -> Callable[[Path], list[str]]:
 
 def build_for_node(directory: Path) -> list[str]:
     shutil.copytree(SOURCES / "node", directory)
-    run_in(directory, "npm ci --prefer-offline --ignore-scripts --no-audit --no-fund --no-update-notifier --loglevel=error")
-    run_in(directory, "node_modules/.bin/tsc")
-    return ["node", str(directory / "built/use-etcd3.js")]
+    quiet_flags = "--no-audit --no-fund --no-update-notifier --loglevel=error"
+    run_in(directory, f"npm ci --engine-strict --prefer-offline --ignore-scripts {quiet_flags}")
+    return ["node", str(directory / "use-etcd3.ts")]
 
 
 def build_for_java(directory: Path) -> list[str]:

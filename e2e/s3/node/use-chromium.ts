@@ -9,7 +9,7 @@ import { GetObjectCommand, S3 } from "@aws-sdk/client-s3";
 import { createPresignedPost } from "@aws-sdk/s3-presigned-post";
 import { getSignedUrl } from "@aws-sdk/s3-request-presigner";
 import { chromium, type Response } from "playwright-core";
-import { BUCKET, despiteKills, ENDPOINT, expectStatus, PREFIX, place, type SignedForm } from "./store.js";
+import { BUCKET, despiteKills, ENDPOINT, expectStatus, PREFIX, place, type SignedForm } from "./store.ts";
 
 const FILE_BYTES_MAX = 3 << 20;
 

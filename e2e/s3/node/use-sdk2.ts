@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import S3 from "aws-sdk/clients/s3.js";
-import { BUCKET, ENDPOINT, expectStatus, place, postOf, urlOf } from "./store.js";
+import { BUCKET, ENDPOINT, expectStatus, place, postOf, urlOf } from "./store.ts";
 
 const s3 = new S3({ endpoint: ENDPOINT, s3ForcePathStyle: true });
 

@@ -6,7 +6,7 @@ import { GetObjectCommand, PutObjectCommand, S3, UploadPartCommand } from "@aws-
 import { Upload } from "@aws-sdk/lib-storage";
 import { createPresignedPost } from "@aws-sdk/s3-presigned-post";
 import { getSignedUrl } from "@aws-sdk/s3-request-presigner";
-import { despiteKills, ENDPOINT, expectStatus, place, postOf, urlOf } from "./store.js";
+import { despiteKills, ENDPOINT, expectStatus, place, postOf, urlOf } from "./store.ts";
 
 const s3 = new S3({ endpoint: ENDPOINT, forcePathStyle: true });
 

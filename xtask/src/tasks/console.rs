@@ -12,9 +12,9 @@ use crate::tasks::{build, npm, packages};
 use crate::workspace::Workspace;
 
 const SOURCE: &str = "e2e/console";
-const PACKAGES: [(&str, &str); 4] =
-    [("chromium", "chromium"), ("node", "nodejs"), ("npm", "npm"), ("fc-list", "fontconfig")];
-const COPY: &str = r#"mkdir -p "$0" && rm -rf "$0"/*.ts "$0/assets" "$0/built" \
+const PACKAGES: [(&str, &str); 2] = [("chromium", "chromium"), ("fc-list", "fontconfig")];
+const OBSTACLE: &str = "Chromium, Node.js 26 and npm must be installed";
+const COPY: &str = r#"mkdir -p "$0" && rm -rf "$0"/*.ts "$0/assets" \
     && cp -R e2e/console/. console/server/assets "$0""#;
 const CHECKS: &str = "node_modules/.bin/biome ci --error-on-warnings && node_modules/.bin/tsc \
     && node_modules/.bin/tsc --project tsconfig.page.json";
@@ -32,22 +32,22 @@ pub struct Arguments {
 }
 
 pub fn run(workspace: &Workspace, arguments: &Arguments) -> Result<()> {
-    let directory = prepare(workspace)?.context("the console's tests need Chromium, Node.js and npm")?;
+    let directory = prepare(workspace)?.context("the console's tests need Chromium, Node.js 26 and npm")?;
     if let Some(nodes) = arguments.measure {
         Step::cargo(workspace, "build the program for release", &["build", "--release", "--locked"]).run()?;
-        return node(workspace, &directory, "release", &["built/measure.js", &nodes.to_string()]).run();
+        return node(workspace, &directory, "release", &["measure.ts", &nodes.to_string()]).run();
     }
     build::programs_and_tests(workspace)?;
     let Some(pictures) = &arguments.pictures else { return run_tests(workspace, &directory) };
     let (pictures, of_readme) = (std::path::absolute(pictures)?, workspace.root.join("docs/console.png"));
-    node(workspace, &directory, "debug", &["built/pictures.js", utf8(&pictures)?, utf8(&of_readme)?]).run()
+    node(workspace, &directory, "debug", &["pictures.ts", utf8(&pictures)?, utf8(&of_readme)?]).run()
 }
 
 /// Checks the sources, and tests the program that the tests have built on a cluster of `dev up`.
 pub fn verify(workspace: &Workspace) -> Result<()> {
     match prepare(workspace)? {
         Some(directory) => run_tests(workspace, &directory),
-        None => run::skip("the tests of the console", "Chromium, Node.js or npm is not installed"),
+        None => run::skip("the tests of the console", OBSTACLE),
     }
 }
 
@@ -55,7 +55,7 @@ pub fn verify(workspace: &Workspace) -> Result<()> {
 pub fn check(workspace: &Workspace) -> Result<()> {
     match prepare(workspace)? {
         Some(_) => Ok(()),
-        None => run::skip("the checks of the console", "Chromium, Node.js or npm is not installed"),
+        None => run::skip("the checks of the console", OBSTACLE),
     }
 }
 
@@ -66,7 +66,7 @@ pub fn fix(workspace: &Workspace) -> Result<()> {
     Step::program(workspace, "format the console's sources", "sh", &arguments).directory(&directory).run()
 }
 
-/// Checks and compiles the sources. Returns their directory; `None`: a program is missing, and cannot be installed.
+/// Checks the sources. Returns their directory; `None`: a program is missing, and cannot be installed.
 pub fn prepare(workspace: &Workspace) -> Result<Option<PathBuf>> {
     let Some(directory) = copy(workspace)? else { return Ok(None) };
     Step::program(workspace, "TypeScript, JavaScript and CSS", "sh", &["-c", CHECKS]).directory(&directory).run()?;
@@ -75,7 +75,7 @@ pub fn prepare(workspace: &Workspace) -> Result<Option<PathBuf>> {
 
 fn copy(workspace: &Workspace) -> Result<Option<PathBuf>> {
     packages::install_these(workspace, &PACKAGES)?;
-    if !PACKAGES.iter().all(|(program, _)| run::is_installed(program)) {
+    if npm::obstacle().is_some() || !PACKAGES.iter().all(|(program, _)| run::is_installed(program)) {
         return Ok(None);
     }
     let directory = run::tools_directory(workspace).join("console");
@@ -85,7 +85,7 @@ fn copy(workspace: &Workspace) -> Result<Option<PathBuf>> {
 }
 
 fn run_tests(workspace: &Workspace, directory: &Path) -> Result<()> {
-    node(workspace, directory, "debug", &["--test-reporter=spec", "built/standalone.test.js"]).run()
+    node(workspace, directory, "debug", &["--test-reporter=spec", "standalone.test.ts"]).run()
 }
 
 fn node(workspace: &Workspace, directory: &Path, profile: &str, arguments: &[&str]) -> Step {

@@ -10,9 +10,9 @@ use crate::tasks::tools::utf8;
 use crate::tasks::{npm, packages, python};
 use crate::workspace::Workspace;
 
-const PACKAGES: [(&str, &str); 3] = [("node", "nodejs"), ("npm", "npm"), ("pgrep", "procps")];
+const PACKAGES: [(&str, &str); 1] = [("pgrep", "procps")];
 const COPY: &str = r#"mkdir -p "$0" && rm -f "$0"/*.ts && cp -R e2e/etcd/clients/node/. "$0""#;
-const TYPESCRIPT_CHECKS: &str = "node_modules/.bin/biome ci --error-on-warnings && node_modules/.bin/tsc --noEmit";
+const TYPESCRIPT_CHECKS: &str = "node_modules/.bin/biome ci --error-on-warnings && node_modules/.bin/tsc";
 
 pub fn check_python(workspace: &Workspace) -> Result<()> {
     with_python(workspace, "Python in e2e/etcd", python::CHECKS)
@@ -54,12 +54,12 @@ fn compare_with_etcd(workspace: &Workspace) -> Result<()> {
 fn install_packages(workspace: &Workspace) -> Result<Option<String>> {
     packages::install_these(workspace, &PACKAGES)?;
     let missing_package = PACKAGES.iter().find(|(program, _)| !run::is_installed(program));
-    Ok(missing_package.map(|(program, _)| format!("{program} is not installed")))
+    Ok(missing_package.map(|(program, _)| format!("{program} is not installed")).or_else(npm::obstacle))
 }
 
 fn with_python(workspace: &Workspace, title: &str, script: &str) -> Result<()> {
     let Some(python_programs) = python::provide(workspace, "etcd-python", "e2e/etcd/requirements.txt")? else {
-        return run::skip(title, "Python is not installed");
+        return run::skip(title, python::OBSTACLE);
     };
     let mut directories = vec![python_programs, workspace.target.join("debug")];
     // Before those of the host, whose etcd may have another version.

@@ -2,11 +2,25 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::run::Step;
+use crate::run::{self, Step};
 use crate::workspace::Workspace;
+
+/// As `engines` in each `package.json`. Debian's is too old to run TypeScript, so it is not installed from there.
+const NODE_VERSION_MIN: u32 = 26;
+
+/// Returns why this host cannot run the sources; `None` if it can.
+pub fn obstacle() -> Option<String> {
+    let script = format!("process.exit(parseInt(process.versions.node) >= {NODE_VERSION_MIN} ? 0 : 1)");
+    let probe = Command::new("node").args(["--eval", &script]).output();
+    if probe.is_ok_and(|probe| probe.status.success()) && run::is_installed("npm") {
+        return None;
+    }
+    Some(format!("Node.js {NODE_VERSION_MIN} or later must be installed, with npm"))
+}
 
 /// Installs what the lock file in this directory names, unless that is installed already.
 pub fn install(workspace: &Workspace, directory: &Path) -> Result<()> {

@@ -14,6 +14,9 @@ async function main(): Promise<void> {
       certChain: readFileSync("tls.crt"),
       privateKey: readFileSync("tls.key"),
     },
+    // grpc-js gives the endpoint's IP address to TLS as the server's name, which Node.js refuses. Each server's
+    // certificate also has this name.
+    grpcOptions: { "grpc.ssl_target_name_override": "localhost" },
   });
   await checkKeys(client);
   await checkPages(client);

@@ -44,7 +44,7 @@ pub struct World {
 impl World {
     /// Volumes have a replica on each node. `options` are further ones of `dev up`.
     pub fn start(nodes: u8, options: &str) -> World {
-        // Cargo does not tell unit tests where the programs are, but builds the tests below that directory.
+        // Cargo gives unit tests no path of the programs, but builds the tests below their directory.
         let own = std::env::current_exe().unwrap();
         let program = own.ancestors().map(|directory| directory.join("holdfast")).find(|path| path.is_file());
         let program = program.expect("holdfast is missing: cargo build -p holdfast-ctl");

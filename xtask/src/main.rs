@@ -11,6 +11,7 @@ mod checks;
 mod directory;
 mod dist;
 mod durations;
+mod loop_devices;
 mod monitoring;
 mod offline;
 mod report;

@@ -12,6 +12,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum as _;
 
+use crate::loop_devices::LoopDevices;
 use crate::offline::{Offline, any_kind, prepare_host};
 use crate::run::{Step, is_installed, not_root};
 use crate::tasks::image;
@@ -162,7 +163,7 @@ impl<'a> Cluster<'a> {
         Ok(directory)
     }
 
-    /// Deletes the cluster if it exists.
+    /// Deletes the cluster if it exists, and the loop devices that its nodes still use.
     pub fn down(&self) -> Result<()> {
         let mut kind = PathBuf::from("kind");
         if self.offline.is_some() {
@@ -173,9 +174,13 @@ impl<'a> Cluster<'a> {
             // reboot of the host.
             prepare_host(self.workspace)?;
         }
+        // Without a cluster, kind says so on standard error.
+        let nodes = self.step("list the nodes", &kind, &self.kind_arguments(&["get", "nodes"])).output_or_errors()?;
+        let devices = LoopDevices::of_nodes(self.workspace, nodes.unwrap_or_default().lines())?;
         let mut arguments = self.kind_arguments(&["delete", "cluster"]);
         arguments.extend(["--kubeconfig".into(), self.kubeconfig.clone().into()]);
-        self.step("delete the cluster", kind, &arguments).run()
+        self.step("delete the cluster", kind, &arguments).run()?;
+        devices.detach(self.workspace)
     }
 
     /// Runs a program with access to the cluster.

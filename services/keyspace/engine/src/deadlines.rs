@@ -17,8 +17,10 @@ pub(crate) struct Schedule {
     by_lease: BTreeMap<i64, Term>,
     by_deadline: BTreeSet<(Timestamp, i64)>,
     stalled: Duration,
-    /// Threads may come with their times in another order.
-    last_renewed_at: Timestamp,
+    /// Of any renewal or stall. Threads may come with their times in another order, also with one from before a stall.
+    latest_time: Timestamp,
+    /// When the empty schedule got a lease, unless its clock was started since.
+    filled_at: Option<Timestamp>,
     /// A transaction may be revoking the leases that end up to this time.
     expired_until: Option<Timestamp>,
 }
@@ -66,8 +68,16 @@ impl Schedule {
         Some(lease)
     }
 
+    /// Only for a holder that begins, or that had no leases at its last check.
+    pub fn start_clock(&mut self, now: Timestamp) {
+        if let Some(filled_at) = self.filled_at.take().filter(|_| !self.by_lease.is_empty()) {
+            self.on_stall(now.since(filled_at), now);
+        }
+    }
+
     /// A lease that was renewed meanwhile gets no more than its whole time.
     pub fn on_stall(&mut self, duration: Duration, now: Timestamp) {
+        self.latest_time = self.latest_time.max(now);
         self.stalled += duration;
         let too_long = self.by_lease.iter().filter(|(_, term)| term.deadline > self.deadline_after(term.seconds, now));
         for (lease, seconds) in too_long.map(|(lease, term)| (*lease, term.seconds)).collect::<Vec<_>>() {
@@ -76,8 +86,11 @@ impl Schedule {
     }
 
     pub fn renew(&mut self, lease: i64, seconds: i64, now: Timestamp) {
-        self.last_renewed_at = self.last_renewed_at.max(now);
-        let deadline = self.deadline_after(seconds, self.last_renewed_at);
+        self.latest_time = self.latest_time.max(now);
+        if self.by_lease.is_empty() {
+            self.filled_at = Some(self.latest_time);
+        }
+        let deadline = self.deadline_after(seconds, self.latest_time);
         self.forget(lease);
         self.by_lease.insert(lease, Term { deadline, seconds });
         self.by_deadline.insert((deadline, lease));
@@ -114,6 +127,26 @@ mod tests {
         assert!((1..600).all(|second| deadlines.try_renew(1, 10, at(second))));
         deadlines.lock().on_stall(Duration::from_secs(597), at(600));
         assert_eq!([1, 2].map(|lease| deadlines.lock().remaining(lease, at(600)).unwrap().as_secs()), [10, 7]);
+    }
+
+    #[test]
+    fn a_renewal_with_a_time_from_before_a_stall_does_not_shorten_its_lease() {
+        let deadlines = Deadlines::default();
+        deadlines.lock().renew(1, 10, at(1000));
+        deadlines.lock().on_stall(Duration::from_secs(60), at(1062));
+        assert!(deadlines.try_renew(1, 10, at(1001)));
+        assert_eq!(deadlines.lock().remaining(1, at(1062)), Some(Duration::from_secs(10)));
+    }
+
+    #[test]
+    fn leases_have_their_whole_time_when_the_clock_starts_late() {
+        let mut schedule = Schedule::default();
+        schedule.renew(1, 2, at(1000));
+        schedule.renew(2, 10, at(1004));
+        schedule.start_clock(at(1006));
+        assert_eq!([1, 2].map(|lease| schedule.remaining(lease, at(1006)).unwrap().as_secs()), [2, 10]);
+        schedule.start_clock(at(1008));
+        assert_eq!(schedule.first_expired(at(1008)), Some(1), "a clock that runs is not started again");
     }
 
     #[test]

@@ -45,6 +45,11 @@ impl Memory {
         self.waiting.get(key) == Some(&call)
     }
 
+    /// The holder detects stalls from now on. The time since the first lease does not count: clients may have had no way to renew.
+    pub fn start_clock(&mut self, now: Timestamp) {
+        self.deadlines.lock().start_clock(now);
+    }
+
     /// For this long no client could renew: the process was paused, or the volume did not answer.
     pub fn on_stall(&mut self, duration: Duration, now: Timestamp) {
         self.deadlines.lock().on_stall(duration, now);

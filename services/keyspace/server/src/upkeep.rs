@@ -9,6 +9,7 @@ use holdfast_attach_peers::clock;
 use holdfast_daemon_standby::View;
 use holdfast_keyspace_engine::{ChangedKeys, State, Watchers};
 use holdfast_types::id::VolumeId;
+use holdfast_types::time::Timestamp;
 use holdfast_wire_api::v1::KeyspaceSettings;
 use holdfast_wire_etcd::Error;
 use prost::Message as _;
@@ -17,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::client::Client;
+use crate::keyspace::Keyspace;
 use crate::settings::{Settings, Stored};
 use crate::token::wall_clock;
 
@@ -121,12 +123,12 @@ async fn notify_watchers(client: Client) -> Result<!, Error> {
 /// The time of the leases passes only while clients could renew them.
 async fn end_leases(client: Client) -> Result<!, Error> {
     let keyspace = &client.keyspace;
-    let mut checked_at = clock::now();
+    let mut checked_at = start_lease_clock(keyspace).await;
     loop {
         let remaining = keyspace.memory.lock().await.first_remaining(checked_at);
         let Some(pause) = remaining.map(|remaining| remaining.min(LEASES_CHECKED_EVERY)) else {
             keyspace.has_leases.notified().await;
-            checked_at = clock::now();
+            checked_at = start_lease_clock(keyspace).await;
             continue;
         };
         sleep(pause.saturating_sub(clock::now().since(checked_at))).await;
@@ -157,6 +159,14 @@ async fn end_leases(client: Client) -> Result<!, Error> {
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Returns the time from which the checks find every stall.
+async fn start_lease_clock(keyspace: &Keyspace) -> Timestamp {
+    let mut memory = keyspace.memory.lock().await;
+    let now = clock::now();
+    memory.start_clock(now);
+    now
 }
 
 /// It is unknown when in a pause the stall began. Some time passes all the same, so that leases also end under overload.

@@ -33,6 +33,15 @@ impl<T> Route<T> {
         let _ = self.assignment.clone().wait_for(|volume| condition(volume.as_ref())).await;
     }
 
+    /// `None`: the volume has left the view first. If it returns, it gets a new route, so this one never has a holder again.
+    pub async fn while_in_view<F: Future>(&self, work: F) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            () = self.wait_until(|volume| volume.is_none()) => None,
+            output = work => Some(output),
+        }
+    }
+
     /// Waits until the volume has another holder, or is gone.
     pub async fn wait_for_end_of(&self, epoch: u64) {
         self.wait_until(|volume| volume.is_none_or(|volume| volume.epoch != epoch)).await;
@@ -51,5 +60,26 @@ impl<T> Route<T> {
     pub async fn wait_for_closing_of(&self, opened: &Arc<T>) {
         let mut open = self.open.subscribe();
         let _ = open.wait_for(|open| open.as_ref().is_none_or(|open| !Arc::ptr_eq(open, opened))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_wait_for_the_opening_outlasts_an_epoch_and_ends_when_the_volume_leaves_the_view() {
+        let in_epoch = |epoch| Some(v1::PoolVolume { epoch, ..v1::PoolVolume::default() });
+        let (view, assignment) = watch::channel(in_epoch(1));
+        let route = Route::<()>::new("00000000-0000-0000-0000-000000000001".parse().unwrap(), assignment);
+        let mut waiting = std::pin::pin!(route.while_in_view(route.opened()));
+        let mut poll = || waiting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        assert!(poll().is_pending());
+        view.send_replace(in_epoch(2));
+        assert!(poll().is_pending());
+        view.send_replace(None);
+        assert_eq!(poll(), Poll::Ready(None));
     }
 }

@@ -67,10 +67,7 @@ impl<T: Send + Sync + 'static> Server<T> {
                 let serving = serve(Arc::clone(&route));
                 async move {
                     server.routes().insert(id, Arc::clone(&route));
-                    tokio::select! {
-                        () = route.wait_until(|volume| volume.is_none()) => {}
-                        () = serving => {}
-                    }
+                    route.while_in_view(serving).await;
                     server.routes().remove(&id);
                 }
             });

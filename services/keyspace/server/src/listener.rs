@@ -1,6 +1,7 @@
 //! Accepts the connections of one keyspace: those of clients, and those of the other servers.
 
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -15,7 +16,7 @@ use crate::call::{Call, Operation, Origin, next_output};
 use crate::connections::Place;
 use crate::endpoint::{Endpoint, Holder, PAUSE, Way};
 use crate::greeting::Greeting;
-use crate::keyspace::members_in;
+use crate::keyspace::{NOTICED_WITHIN, members_in};
 use crate::session::Session;
 use crate::settings::{Settings, Stored};
 use crate::{HOLDER_WITHIN, connection, link};
@@ -28,13 +29,20 @@ enum Destination {
     Tunnel { holder: TcpStream, epoch: u64 },
 }
 
-/// Returns when the server stops.
+/// Returns when the server stops. The connections end when the volume leaves the view, so that they come to its next route.
 pub(crate) async fn accept(endpoint: &Arc<Endpoint>, listener: TcpListener) {
     while let Some((stream, peer)) = endpoint.server.accept(&listener).await {
         let Some(place) = endpoint.connections.accept(peer.ip()) else { continue };
         let endpoint = Arc::clone(endpoint);
         let serving = async move {
-            if let Err(error) = serve(endpoint, stream, place).await {
+            let route = Arc::clone(&endpoint.route);
+            let mut serving = pin!(serve(endpoint, stream, place));
+            let ended = match route.while_in_view(&mut serving).await {
+                Some(ended) => ended,
+                // The last answers are still to be written.
+                None => timeout(NOTICED_WITHIN, serving).await.unwrap_or(Ok(())),
+            };
+            if let Err(error) = ended {
                 tracing::debug!("a connection has failed: {error:#}");
             }
         };

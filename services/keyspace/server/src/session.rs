@@ -66,9 +66,9 @@ impl Session {
         let endpoint = &self.endpoint;
         loop {
             endpoint.wait_for(|way| (!self.may_use(way)).then_some(())).await;
-            let is_final = *endpoint.server.is_stopping.borrow() || endpoint.route.volume().is_none();
+            let is_stopping = *endpoint.server.is_stopping.borrow();
             let next = endpoint.wait_for(|way| (!matches!(way, Way::None)).then(|| self.may_use(way)));
-            if timeout(if is_final { NOTICED_WITHIN } else { SUCCESSOR_WITHIN }, next).await != Ok(true) {
+            if timeout(if is_stopping { NOTICED_WITHIN } else { SUCCESSOR_WITHIN }, next).await != Ok(true) {
                 return;
             }
         }

@@ -106,7 +106,8 @@ async fn a_pool_spreads_its_keyspaces_again_when_its_servers_return() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_lease_outlasts_a_pause_of_all_servers_and_a_take_over_and_then_expires() -> Result<()> {
-    const TTL: i64 = 3;
+    // The least that the guide advises. The client's server is paused too, and may need seconds to reach the holder again.
+    const TTL: i64 = 10;
     let cluster = start();
     let client = credentials(&cluster, "default")?.client(1)?;
     let (_, holder) = cluster.keyspace("default");
@@ -124,7 +125,7 @@ async fn a_lease_outlasts_a_pause_of_all_servers_and_a_take_over_and_then_expire
     let servers = cluster.servers();
     servers.iter().for_each(|pid| signal(*pid, libc::SIGSTOP));
     // The length of the pause is the fault.
-    sleep(Duration::from_secs(2 * TTL.unsigned_abs())).await;
+    sleep(Duration::from_secs(TTL.unsigned_abs() + 2)).await;
     servers.iter().for_each(|pid| signal(*pid, libc::SIGCONT));
     assert_eq!(value(&client, "leader").await?, Some("a".into()));
     signal(holder, libc::SIGKILL);

@@ -47,13 +47,13 @@ impl<T> Route<T> {
         self.wait_until(|volume| volume.is_none_or(|volume| volume.epoch != epoch)).await;
     }
 
-    /// Waits until this server has the volume open.
-    pub async fn opened(&self) -> Arc<T> {
+    /// Waits until this server has the volume open. `None`: the volume has left the view first.
+    pub async fn opened(&self) -> Option<Arc<T>> {
         if let Some(open) = &*self.open.borrow() {
-            return Arc::clone(open);
+            return Some(Arc::clone(open));
         }
-        let open = self.open.subscribe().wait_for(Option::is_some).await.ok().and_then(|open| open.clone());
-        open.expect("the route has the sender")
+        let opening = async { self.open.subscribe().wait_for(Option::is_some).await.ok()?.clone() };
+        self.while_in_view(opening).await.flatten()
     }
 
     /// Waits until this opening has ended. Its requests may never be answered then.
@@ -74,7 +74,7 @@ mod tests {
         let in_epoch = |epoch| Some(v1::PoolVolume { epoch, ..v1::PoolVolume::default() });
         let (view, assignment) = watch::channel(in_epoch(1));
         let route = Route::<()>::new("00000000-0000-0000-0000-000000000001".parse().unwrap(), assignment);
-        let mut waiting = std::pin::pin!(route.while_in_view(route.opened()));
+        let mut waiting = std::pin::pin!(route.opened());
         let mut poll = || waiting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         assert!(poll().is_pending());
         view.send_replace(in_epoch(2));

@@ -70,7 +70,7 @@ impl<S: Service> Clone for StoreRoutes<S> {
 
 /// Waits until this server has the volume open.
 pub(crate) async fn serve_here<S: Service>(route: &Route<S::Held>, message: Message) -> Result<Message, Unanswered> {
-    let held = route.while_in_view(route.opened()).await.ok_or_else(missing)?;
+    let held = route.opened().await.ok_or_else(missing)?;
     tokio::select! {
         biased;
         answer = S::serve(&held, message) => answer,

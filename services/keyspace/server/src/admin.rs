@@ -115,7 +115,7 @@ impl Admin {
     async fn client(&self, volume_id: &str) -> Result<Client, Status> {
         let id: VolumeId = volume_id.parse().map_err(|_| invalid("volume_id: it is no identifier"))?;
         let route = self.0.routes().get(&id).cloned();
-        let keyspace = tokio::time::timeout(OPEN_WITHIN, async { Some(route?.opened().await) }).await.ok().flatten();
+        let keyspace = tokio::time::timeout(OPEN_WITHIN, async { route?.opened().await }).await.ok().flatten();
         keyspace.map(|keyspace| Client::of_server(&keyspace)).ok_or_else(|| {
             let message = format!("the server at {} does not serve the keyspace yet", self.0.config.listen);
             refuse(Code::Unavailable, Reason::NoServer, &message)

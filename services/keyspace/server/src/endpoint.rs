@@ -96,7 +96,7 @@ impl Endpoint {
             };
             tokio::select! {
                 biased;
-                keyspace = self.route.opened() => self.call_here(keyspace).await,
+                Some(keyspace) = self.route.opened() => self.call_here(keyspace).await,
                 () = self.route.wait_for_end_of(volume.epoch) => {}
                 () = elsewhere => {}
             }

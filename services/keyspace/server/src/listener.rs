@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use holdfast_keyspace_engine::Caller;
 use holdfast_service_server::prepare_connection;
 use prost::Message as _;
@@ -59,7 +59,7 @@ async fn serve(endpoint: Arc<Endpoint>, mut stream: TcpStream, place: Place) -> 
             return Box::pin(link::serve(&endpoint.server, &endpoint.route, stream, place)).await;
         }
         Some((Greeting::Tunnel, member)) => {
-            timeout(HOLDER_WITHIN, wait_until_holder_for(&endpoint, member)).await?;
+            timeout(HOLDER_WITHIN, wait_until_holder_for(&endpoint, member)).await??;
             Greeting::answer(&mut stream).await?;
             member
         }
@@ -77,9 +77,10 @@ async fn serve(endpoint: Arc<Endpoint>, mut stream: TcpStream, place: Place) -> 
 }
 
 /// Until the greeting is answered, the other server can still bring its client to another holder.
-async fn wait_until_holder_for(endpoint: &Endpoint, member: IpAddr) {
+async fn wait_until_holder_for(endpoint: &Endpoint, member: IpAddr) -> Result<()> {
     let _ = endpoint.server.standby.view().wait_for(|view| members_in(view).any(|known| known == member)).await;
-    endpoint.route.opened().await;
+    endpoint.route.opened().await.context("the volume has left the view")?;
+    Ok(())
 }
 
 async fn destination(endpoint: &Endpoint, origin: &Origin) -> Destination {

@@ -47,7 +47,7 @@ impl Source for Probes {
         let samples = join_all(own.map(async |(route, volume)| {
             let mut requests = Counts::default();
             let sample = async {
-                let keyspace = route.opened().await;
+                let keyspace = route.opened().await?;
                 requests = keyspace.requests.counts();
                 let state = Client::of_server(&keyspace).read(|store| Ok(store.state())).await.ok()?;
                 Some(Sample {

@@ -149,9 +149,9 @@ impl Admin {
 }
 
 impl OpenStore {
-    /// Waits until the volume is open. `None`: it does not answer.
+    /// Waits until the volume is open. `None`: it has left the view, or does not answer.
     pub async fn of(process: &Arc<Process>, index: Arc<Volume>) -> Option<OpenStore> {
-        let held = index.route.opened().await;
+        let held = index.route.opened().await?;
         let holders =
             Arc::new(StoreHolders { routes: StoreRoutes::new(process, &index), opening: Some(Arc::clone(&held)) });
         let store_id = Client::status(Arc::clone(&holders) as _).await.ok()?.state.store_id;

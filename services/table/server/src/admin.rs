@@ -74,7 +74,7 @@ impl TableStores for Admin {
 impl Admin {
     async fn open(&self, volume_id: &str) -> Result<OpenStore, Status> {
         let open =
-            |first_part: Arc<Volume>| async { Some(OpenStore { held: first_part.route.opened().await, first_part }) };
+            |first_part: Arc<Volume>| async { Some(OpenStore { held: first_part.route.opened().await?, first_part }) };
         self.0.open_store(volume_id, open).await
     }
 

@@ -60,12 +60,12 @@ impl Source for Probes {
 }
 
 async fn sample_store(process: &Process, first_part: &Volume) -> StoreSample {
-    let sampling = async { status::of_store(process, first_part, &first_part.route.opened().await.client).await.ok() };
+    let sampling = async { status::of_store(process, first_part, &first_part.route.opened().await?.client).await.ok() };
     StoreSample { name: first_part.store.clone(), status: timeout(ANSWER_WITHIN, sampling).await.ok().flatten() }
 }
 
 async fn sample_part(volume: &Volume) -> PartSample {
-    let sampling = async { volume.route.opened().await.part.report().await.ok() };
+    let sampling = async { volume.route.opened().await?.part.report().await.ok() };
     let report = timeout(ANSWER_WITHIN, sampling).await.ok().flatten();
     PartSample { store: volume.store.clone(), part: status::of_part(volume.part, Some(volume), report.as_ref()) }
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use futures::StreamExt as _;
 use futures::channel::mpsc;
 use holdfast_wire_etcd::{Error, Method};
@@ -139,7 +139,7 @@ impl Drop for Served {
 pub(crate) async fn serve(server: &Server, route: &Route, stream: TcpStream, place: Place) -> Result<()> {
     let (peer, stream) = timeout(HOLDER_WITHIN, trust::accept(&server.config, stream)).await??;
     drop(place);
-    let keyspace = timeout(HOLDER_WITHIN, route.opened()).await?;
+    let keyspace = timeout(HOLDER_WITHIN, route.opened()).await?.context("the volume has left the view")?;
     let settings = keyspace.settings();
     let (sender, queues) = Sender::new();
     let hello = Hello { settings: settings.stored.encode_to_vec().into(), epoch: keyspace.handle.epoch().0 };

@@ -198,13 +198,14 @@ impl Index {
                 checkpoint = tokio::time::timeout(IDLE_AFTER, checkpoints.recv()).await.ok().flatten();
             }
             let writer = Arc::clone(&self.writer);
+            let durable_sequence = self.durable_sequence();
             let span = tracing::Span::current();
             let step = spawn_blocking(move || {
                 let mut writer = writer.lock();
                 if let Some(checkpoint) = checkpoint {
                     writer.add_checkpoint(checkpoint);
                 }
-                span.in_scope(|| writer.step())
+                span.in_scope(|| writer.step(durable_sequence))
             });
             self.on_step(step.await.map_err(|_| Error::Stopped)??).await?;
         }

@@ -58,6 +58,11 @@ impl Sizes {
             step_bytes: checkpoint_bytes.max(file_bytes),
         }
     }
+
+    /// A step frees nothing before its commit, so one that has little space ends with its first file.
+    pub fn with_short_steps(self) -> Sizes {
+        Sizes { step_bytes: self.file_bytes / 2, ..self }
+    }
 }
 
 /// The levels whose merge should begin now. They are listed from the latest to the oldest.

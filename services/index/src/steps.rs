@@ -12,7 +12,7 @@ use crate::device::REQUEST_BYTES_MAX;
 use crate::error::Error;
 use crate::policy::Sizes;
 use crate::run_writer::RunWriter;
-use crate::sorted_file::ReadAhead;
+use crate::sorted_file::{ReadAhead, Run};
 use crate::tree::{Level, Tree};
 
 /// A merge keeps a file as it is only from this part of the usual length on, so that short ones do not pile up.
@@ -23,10 +23,33 @@ impl Tree {
         for (key, value) in checkpoint.changes() {
             self.write_above(0, (&key, value.as_deref()), &mut output)?;
         }
-        self.levels.insert(0, Level { run: output.finish()?, ..Level::default() });
+        self.add_level(output.finish()?);
         self.position = checkpoint.position;
-        self.gaps = Arc::default();
         Ok(())
+    }
+
+    /// Deletes the next rows of [`Checkpoint::deleted_keys`], without the rest of the checkpoint. Returns whether it found any.
+    pub fn add_deletions(&mut self, checkpoint: &Checkpoint, mut output: RunWriter<'_>) -> Result<bool, Error> {
+        let mut work_bytes = 0;
+        for key in checkpoint.deleted_keys() {
+            if output.ends_step_after(work_bytes) {
+                break;
+            }
+            if let Some(value) = self.find(&key)? {
+                output.add_deletion(&key, row_bytes((&key, Some(&value))))?;
+                work_bytes += row_bytes((&key, None));
+            }
+        }
+        if work_bytes > 0 {
+            self.add_level(output.finish()?);
+        }
+        Ok(work_bytes > 0)
+    }
+
+    fn add_level(&mut self, run: Run) {
+        self.levels.insert(0, Level { run, ..Level::default() });
+        // Only versions with the same rows may share them.
+        self.gaps = Arc::default();
     }
 
     /// None of these levels is being merged.
@@ -36,7 +59,15 @@ impl Tree {
     }
 
     /// Merges the next keys of this level. A file of its inputs is given up as soon as all its keys are merged.
-    pub fn merge_part(&mut self, number: usize, sizes: Sizes, mut output: RunWriter<'_>) -> Result<(), Error> {
+    ///
+    /// On full disks it leaves out the values that later levels have deleted, which costs a search for each row.
+    pub fn merge_part(
+        &mut self,
+        number: usize,
+        sizes: Sizes,
+        are_disks_full: bool,
+        mut output: RunWriter<'_>,
+    ) -> Result<(), Error> {
         let is_oldest = number + 1 == self.levels.len();
         let ahead = ReadAhead { direction: Direction::Forward, bytes: REQUEST_BYTES_MAX, fills_cache: false };
         let mut cursors = Cursors::open(self.levels[number].unmerged(), ahead)?;
@@ -50,7 +81,12 @@ impl Tree {
                 cursors.pass_lone_file()?;
                 work_bytes += sizes.unit_bytes;
             } else {
-                self.write_above(number + 1, row, &mut output)?;
+                // A deletion stays, because it may have the only good estimate of the bytes that it hides.
+                let (key, value) = row;
+                let is_deleted = are_disks_full && value.is_some() && self.find_above(number, key)? == Some(None);
+                if !is_deleted {
+                    self.write_above(number + 1, row, &mut output)?;
+                }
                 work_bytes += cursors.advance()?;
             }
         }

@@ -87,22 +87,28 @@ impl Tree {
     }
 
     fn slices(&self, first_level: usize) -> impl Iterator<Item = Slice<'_>> {
-        self.levels[first_level..]
-            .iter()
-            .flat_map(|level| std::iter::once(Slice { run: &level.run, from: &[], to: None }).chain(level.unmerged()))
+        slices_of(&self.levels[first_level..])
     }
 
-    fn find(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub fn find(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        match self.find_above(self.levels.len(), key)? {
+            Some(value) => Ok(value),
+            None => self.conversion.as_ref().map_or(Ok(None), |conversion| conversion.source.get(key)),
+        }
+    }
+
+    /// The row that counts among the levels before this one. `Some(None)` is a deletion.
+    pub fn find_above(&self, level: usize, key: &[u8]) -> Result<Option<Option<Bytes>>, Error> {
         let hash = KeyHash::of(key);
-        for slice in self.slices(0).filter(|slice| slice.from <= key) {
+        for slice in slices_of(&self.levels[..level]).filter(|slice| slice.from <= key) {
             let Some(candidate) = slice.run.candidate(key, hash)? else { continue };
             let block = candidate.file.block(candidate.block)?;
             let (nearest_key, value) = block.row(block.rows_before(key));
             if nearest_key == key {
-                return Ok(value.map(Bytes::copy_from_slice));
+                return Ok(Some(value.map(Bytes::copy_from_slice)));
             }
         }
-        self.conversion.as_ref().map_or(Ok(None), |conversion| conversion.source.get(key))
+        Ok(None)
     }
 
     fn fetch_blocks_of(&self, keys: &[Vec<u8>]) -> Result<(), Error> {
@@ -197,4 +203,10 @@ impl Level {
     pub fn unmerged(&self) -> impl Iterator<Item = Slice<'_>> {
         self.inputs.iter().map(|run| Slice { run, from: &self.next_key, to: None })
     }
+}
+
+fn slices_of(levels: &[Level]) -> impl Iterator<Item = Slice<'_>> {
+    levels
+        .iter()
+        .flat_map(|level| std::iter::once(Slice { run: &level.run, from: &[], to: None }).chain(level.unmerged()))
 }

@@ -2,6 +2,8 @@
 //!
 //! A checkpoint is written only if it leaves the space that merges need, and merges free what is outdated. So the index
 //! lacks space only if its present rows and one checkpoint do not fit.
+//!
+//! If the disks refuse a checkpoint, the deletions in the journal go ahead of it, and merges get a turn to free their space.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,8 +34,7 @@ pub(crate) struct TreeWriter {
     areas: Areas,
     committed: Committed,
     checkpoint_bytes: u64,
-    /// The checkpoint that waits, with the most space that it takes.
-    checkpoint: Option<(Checkpoint, u64)>,
+    waiting: Option<WaitingCheckpoint>,
     /// The steps that come before the next checkpoint, if there are merges.
     owed_steps: u64,
     /// Merges take turns by this count.
@@ -45,9 +46,17 @@ pub(crate) struct TreeWriter {
     are_disks_full: bool,
 }
 
+struct WaitingCheckpoint {
+    checkpoint: Checkpoint,
+    /// The most space that it takes.
+    bytes: u64,
+    /// An attempt has found no space, and the deletions have not had their turn since.
+    is_refused: bool,
+}
+
 pub(crate) enum Step {
     Idle,
-    /// The tree has the same rows as the former one.
+    /// The tree has the same rows as the former one, apart from deletions that have gone ahead of their checkpoint.
     Merged(Arc<Tree>),
     /// The tree has the checkpoint, which has released these parts of the ring.
     Stored(Arc<Tree>, Vec<(u64, u32)>),
@@ -71,7 +80,7 @@ impl TreeWriter {
             areas,
             committed,
             checkpoint_bytes,
-            checkpoint: None,
+            waiting: None,
             owed_steps: 0,
             steps: 0,
             opened_at: Instant::now(),
@@ -87,7 +96,7 @@ impl TreeWriter {
 
     /// It does not block.
     pub fn has_work(&self) -> bool {
-        if self.checkpoint.is_some() || self.areas.has_unreferenced() {
+        if self.waiting.is_some() || self.areas.has_unreferenced() {
             return true;
         }
         let mut tree = Tree::clone(&self.committed.tree);
@@ -110,17 +119,23 @@ impl TreeWriter {
     pub fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
         let bytes: u64 = checkpoint.changes().map(|(key, value)| row_bytes((&key, value.as_deref()))).sum();
         // Branches, filters and the last unit of each file take less than a quarter.
-        let former = self.checkpoint.replace((checkpoint, bytes + bytes / 4));
+        let former =
+            self.waiting.replace(WaitingCheckpoint { checkpoint, bytes: bytes + bytes / 4, is_refused: false });
         assert!(former.is_none(), "the former checkpoint is stored");
     }
 
     /// New views have to show the tree of a step before the next one begins. After an error, none may follow.
-    pub fn step(&mut self) -> Result<Step, Error> {
+    pub fn step(&mut self, durable_sequence: u64) -> Result<Step, Error> {
         self.areas.follow_size();
         self.areas.reclaim()?;
-        match self.try_step() {
+        match self.try_step(durable_sequence) {
             Err(Error::VolumeFull) => self.make_room(),
-            Err(Error::Volume(VolumeError::NoSpace)) => self.free_former_versions().map(|_| Step::AwaitsDisks),
+            Err(Error::Volume(VolumeError::NoSpace)) => {
+                if self.short_of_space_since.is_none() {
+                    tracing::warn!("an index waits for space on full disks; add a disk, or delete data or snapshots");
+                }
+                self.free_former_versions().map(|_| Step::AwaitsDisks)
+            }
             result => {
                 self.short_of_space_since = None;
                 result
@@ -128,21 +143,24 @@ impl TreeWriter {
         }
     }
 
-    fn try_step(&mut self) -> Result<Step, Error> {
+    fn try_step(&mut self, durable_sequence: u64) -> Result<Step, Error> {
         let mut tree = Tree::clone(&self.committed.tree);
         // From this commit on, no former server writes to the file of redb.
         if tree.conversion.is_some() && !self.committed.header.has_root {
             return self.commit(tree).map(Step::Merged);
         }
-        let sizes = self.sizes();
-        let needed_bytes = self.checkpoint.as_ref().map_or(0, |(_, bytes)| bytes + self.reserve_bytes(*bytes));
+        let sizes = self.sizes_of_steps();
+        let needed_bytes = self.waiting.as_ref().map_or(0, |waiting| waiting.bytes + self.reserve_bytes(waiting.bytes));
         let missing_bytes = needed_bytes.saturating_sub(self.areas.free_bytes());
         if missing_bytes > 0 && missing_bytes <= self.bytes_of_views() {
             return Err(Error::VolumeFull);
         }
+        if missing_bytes == 0 && self.add_deletions_after_refusal(&mut tree, durable_sequence)? {
+            return self.commit(tree).map(Step::Merged);
+        }
         self.begin_merges(&mut tree, missing_bytes > 0);
         let unfinished = self.unfinished_levels(&tree, missing_bytes > 0);
-        if let Some((checkpoint, bytes)) = &self.checkpoint
+        if let Some(WaitingCheckpoint { checkpoint, bytes, is_refused }) = &mut self.waiting
             && missing_bytes == 0
             && (self.owed_steps == 0 || unfinished.is_empty())
         {
@@ -151,11 +169,13 @@ impl TreeWriter {
                 .conversion
                 .as_ref()
                 .is_some_and(|conversion| conversion.source.area().bytes() < self.areas.free_bytes());
-            let steps = if can_wait { 1 } else { (MERGE_PACE * bytes).div_ceil(sizes.step_bytes) };
+            let steps = if can_wait { 1 } else { (MERGE_PACE * *bytes).div_ceil(sizes.step_bytes) };
+            // It is gone if it finds space.
+            *is_refused = true;
             tree.add_checkpoint(checkpoint, RunWriter::new(&mut self.areas, sizes, true))?;
             let tree = self.commit(tree)?;
             self.owed_steps = steps * (unfinished.len() as u64 + 1);
-            let (checkpoint, _) = self.checkpoint.take().expect("it was just written");
+            let WaitingCheckpoint { checkpoint, .. } = self.waiting.take().expect("it was just written");
             return Ok(Step::Stored(tree, checkpoint.released));
         }
         if unfinished.is_empty() {
@@ -163,8 +183,25 @@ impl TreeWriter {
             return if missing_bytes > 0 { Err(Error::VolumeFull) } else { Ok(Step::Idle) };
         }
         self.steps += 1;
-        self.owed_steps = self.owed_steps.saturating_sub(1);
-        let level = unfinished[self.steps % unfinished.len()];
+        // After a step that finds no space, the checkpoint has its turn.
+        let owed_steps = std::mem::take(&mut self.owed_steps);
+        let step = self.merge_part(tree, unfinished[self.steps % unfinished.len()])?;
+        self.owed_steps = owed_steps.saturating_sub(1);
+        Ok(step)
+    }
+
+    /// Returns whether it has changed the tree. The merges that follow may free about the space of the checkpoint.
+    fn add_deletions_after_refusal(&mut self, tree: &mut Tree, durable_sequence: u64) -> Result<bool, Error> {
+        let sizes = self.sizes_of_steps();
+        let Some(waiting) = self.waiting.as_mut().filter(|waiting| waiting.is_refused) else { return Ok(false) };
+        waiting.is_refused = false;
+        waiting.checkpoint.include_later_deletions(durable_sequence);
+        self.owed_steps = (MERGE_PACE * waiting.bytes).div_ceil(sizes.step_bytes);
+        tree.add_deletions(&waiting.checkpoint, RunWriter::new(&mut self.areas, sizes, true))
+    }
+
+    fn merge_part(&mut self, mut tree: Tree, level: usize) -> Result<Step, Error> {
+        let sizes = self.sizes_of_steps();
         let fits_cache = 2 * tree.bytes() <= self.areas.cache.capacity_bytes();
         let output = RunWriter::new(&mut self.areas, sizes, fits_cache);
         if level + 1 == tree.levels.len() {
@@ -173,13 +210,17 @@ impl TreeWriter {
         if level == tree.levels.len() {
             tree.convert_part(output)?;
         } else {
-            tree.merge_part(level, sizes, output)?;
+            tree.merge_part(level, sizes, self.are_disks_full, output)?;
         }
         self.commit(tree).map(Step::Merged)
     }
 
     fn sizes(&self) -> Sizes {
         Sizes::new(self.checkpoint_bytes, self.committed.tree.bytes())
+    }
+
+    fn sizes_of_steps(&self) -> Sizes {
+        if self.are_disks_full { self.sizes().with_short_steps() } else { self.sizes() }
     }
 
     /// What merges need beside a tree with a further checkpoint: a file of each run that is merged only in part, the output
@@ -225,6 +266,7 @@ impl TreeWriter {
     }
 
     fn make_room(&mut self) -> Result<Step, Error> {
+        self.owed_steps = 0;
         if self.free_former_versions()? {
             return Ok(Step::AwaitsViews);
         }
@@ -240,7 +282,6 @@ impl TreeWriter {
 
     /// After a step has found no space. Returns whether the next attempt may find some.
     fn free_former_versions(&mut self) -> Result<bool, Error> {
-        self.owed_steps = 0;
         self.areas.reclaim()?;
         let is_waiting = self.short_of_space_since.get_or_insert_with(Instant::now).elapsed() < VIEWS_END_WITHIN;
         if is_waiting || self.bytes_of_views() == 0 {

@@ -9,4 +9,6 @@ holdfast_testkit_planted::bugs! {
     JOURNAL_GAP_ACCEPTED,
     /// A part of the journal is written again when its checkpoint begins, and not when that is durable.
     JOURNAL_REUSES_RING_EARLY,
+    /// A checkpoint that lacks space includes deletions that a crash can undo.
+    JOURNAL_DELETES_BEFORE_DURABLE,
 }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::bugs;
+use crate::checkpoint::Checkpoint;
 use crate::header::{BLOCK_BYTES, Header};
 use crate::record::{self, Position};
-use crate::rows::{Direction, Tree};
+use crate::rows::Tree;
 use crate::table::Table;
 use crate::transaction::Changes;
 use crate::view::{Layers, View};
@@ -75,14 +76,6 @@ pub struct Ticket {
 pub struct Request {
     pub round: Round,
     pub writes: Vec<(u64, Bytes)>,
-}
-
-/// Changes that the tree has to store in one commit, together with `position`.
-pub struct Checkpoint {
-    table: Arc<Table>,
-    pub position: Position,
-    /// The offsets and lengths of the records that are needless afterwards.
-    pub released: Vec<(u64, u32)>,
 }
 
 struct Record {
@@ -190,7 +183,7 @@ impl Journal {
         self.tail = self.active_from;
     }
 
-    /// `tree` has the same rows as the present one.
+    /// `tree` has the same rows as the present one, apart from [`Checkpoint::deleted_keys`].
     pub fn on_merge(&mut self, tree: Tree) {
         self.layers =
             Arc::new(Layers { active: Arc::clone(&self.layers.active), frozen: self.layers.frozen.clone(), tree });
@@ -252,8 +245,13 @@ impl Journal {
     pub fn take_checkpoint(&mut self) -> Option<Checkpoint> {
         self.maybe_freeze();
         let (_, position) = self.untaken.take_if(|(sequence, _)| *sequence <= self.durable)?;
-        let table = Arc::clone(self.layers.frozen.as_ref().expect("a table is frozen"));
-        Some(Checkpoint { table, position, released: self.header.extents(self.tail..position.offset) })
+        Some(Checkpoint {
+            table: Arc::clone(self.layers.frozen.as_ref().expect("a table is frozen")),
+            later_table: Arc::clone(&self.layers.active),
+            later_sequence: 0,
+            position,
+            released: self.header.extents(self.tail..position.offset),
+        })
     }
 
     /// A table is frozen only between two records.
@@ -284,11 +282,4 @@ impl Limits {
 
 impl Round {
     const FIRST: Round = Round(1);
-}
-
-impl Checkpoint {
-    /// In the order of their keys. `None` is a deletion.
-    pub fn changes(&self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> + '_ {
-        self.table.changes(Direction::Forward, &[], None, u64::MAX)
-    }
 }

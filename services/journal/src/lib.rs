@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bugs;
+mod checkpoint;
 mod date;
 mod header;
 mod journal;
@@ -25,9 +26,10 @@ mod table;
 mod transaction;
 mod view;
 
+pub use checkpoint::Checkpoint;
 pub use date::advance_date;
 pub use header::{BLOCK_BYTES, Header, HeaderError, Kind, RING_OFFSET};
-pub use journal::{Checkpoint, Journal, Limits, Request, Round, Ticket};
+pub use journal::{Journal, Limits, Request, Round, Ticket};
 pub use record::Position;
 pub use replay::Replay;
 pub use rows::{Direction, ReadError, Rows, Tree, Visit, scan_with_changes};

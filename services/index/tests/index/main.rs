@@ -4,6 +4,7 @@
 
 mod crashes;
 mod formats;
+mod full_disks;
 mod holder;
 mod prefetching;
 mod recorder;

@@ -40,6 +40,10 @@ pub struct Recorder {
     pub reports_full: AtomicBool,
     /// Writes to the tree fail when it has this much.
     pub allocated_bytes_max: OnceLock<usize>,
+    /// The next write to the tree finds no space.
+    pub refuses_once: AtomicBool,
+    /// The end of the ring.
+    tree_offset: u64,
     /// The space behind the ring.
     pub tree_bytes: AtomicU64,
     pub reads: AtomicU64,
@@ -64,17 +68,26 @@ impl Event {
 
 impl Recorder {
     pub fn new(blocks: Blocks, tree_bytes: u64) -> Arc<Recorder> {
-        Arc::new(Recorder { blocks: Mutex::new(blocks), tree_bytes: tree_bytes.into(), ..Recorder::default() })
+        Recorder::with_tree_at(TREE_OFFSET, blocks, tree_bytes)
+    }
+
+    pub fn with_tree_at(tree_offset: u64, blocks: Blocks, tree_bytes: u64) -> Arc<Recorder> {
+        Arc::new(Recorder {
+            blocks: Mutex::new(blocks),
+            tree_offset,
+            tree_bytes: tree_bytes.into(),
+            ..Recorder::default()
+        })
     }
 
     /// What a successor would find now.
     pub fn copy(&self) -> Arc<Recorder> {
-        Recorder::new(self.blocks.lock().clone(), self.tree_bytes.load(Ordering::Relaxed))
+        Recorder::with_tree_at(self.tree_offset, self.blocks.lock().clone(), self.tree_bytes.load(Ordering::Relaxed))
     }
 
     /// What the tree takes on the disks.
     pub fn allocated_bytes(&self) -> usize {
-        self.blocks.lock().range(TREE_OFFSET..).count() * BLOCK
+        self.blocks.lock().range(self.tree_offset..).count() * BLOCK
     }
 
     pub fn note(&self, event: impl FnOnce(usize) -> Event) -> usize {
@@ -107,7 +120,7 @@ impl Recorder {
 
 impl Device for Recorder {
     fn size(&self) -> u64 {
-        TREE_OFFSET + self.tree_bytes.load(Ordering::Relaxed)
+        self.tree_offset + self.tree_bytes.load(Ordering::Relaxed)
     }
 
     fn read(&self, offset: u64, length: u32) -> BoxFuture<'_, Result<Bytes, Error>> {
@@ -122,8 +135,8 @@ impl Device for Recorder {
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, Result<(), Error>> {
         assert!(offset.is_multiple_of(BLOCK as u64) && data.len().is_multiple_of(BLOCK) && data.len() <= 1 << 20);
         assert!(offset + data.len() as u64 <= self.size(), "a write lies beyond the end of the volume");
-        if offset >= TREE_OFFSET && self.allocated_bytes_max.get().is_some_and(|bytes| self.allocated_bytes() >= *bytes)
-        {
+        let is_at_limit = || self.allocated_bytes_max.get().is_some_and(|bytes| self.allocated_bytes() >= *bytes);
+        if offset >= self.tree_offset && (is_at_limit() || self.refuses_once.swap(false, Ordering::Relaxed)) {
             return Box::pin(std::future::ready(Err(Error::NoSpace)));
         }
         self.change(Change::Write(offset, data))

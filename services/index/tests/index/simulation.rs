@@ -1,9 +1,11 @@
-//! Random changes, reads and takeovers, compared with a map. `HOLDFAST_SEEDS` selects other seeds. The thread of the tree
-//! runs freely, so a seed repeats the calls, but not their timing.
+//! Random changes, reads, takeovers and full disks, compared with a map. `HOLDFAST_SEEDS` selects other seeds. The thread of
+//! the tree runs freely, so a seed repeats the calls, but not their timing.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_service_index::Config;
-use holdfast_service_journal::{Direction, Limits, Rows, View};
+use holdfast_service_journal::{Direction, Limits, RING_OFFSET, Rows, View};
 use holdfast_testkit_random::Prng;
 
 use crate::formats::volume_of_format_1;
@@ -72,7 +74,8 @@ async fn simulate(seed: u64) {
         }
         _ => {}
     }
-    let mut holder = Holder::open(Recorder::new(blocks, 64 << 20), config, rows).await;
+    let mut holder =
+        Holder::open(Recorder::with_tree_at(RING_OFFSET + config.ring_bytes, blocks, 64 << 20), config, rows).await;
     let mut kept: Option<(View, Map)> = None;
     for step in 0..STEPS {
         holder.commit(changes(random, step, &holder.rows)).await;
@@ -85,7 +88,10 @@ async fn simulate(seed: u64) {
             1 => {
                 holder = holder.take_over().await;
                 holder.check();
+                // Only once for each holder, since a longer shortage would end the kept view.
+                holder.device.refuses_once.store(random.one_in(2), Ordering::Relaxed);
             }
+            2 => holder.device.reports_full.store(random.one_in(2), Ordering::Relaxed),
             _ => {}
         }
     }

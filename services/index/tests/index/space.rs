@@ -12,13 +12,13 @@ use holdfast_testkit_random::Prng;
 use crate::holder::{CONFIG, Holder, Map, all_rows, in_time, scan};
 use crate::recorder::{Blocks, Recorder};
 
-const TREE_BYTES: usize = 2 << 20;
+pub const TREE_BYTES: usize = 2 << 20;
 
 async fn empty() -> Holder {
     Holder::open(Recorder::new(Blocks::new(), TREE_BYTES as u64), CONFIG, Map::new()).await
 }
 
-async fn fill(holder: &mut Holder, bytes: usize, byte: u8) {
+pub async fn fill(holder: &mut Holder, bytes: usize, byte: u8) {
     for number in 0..bytes / 15_000 {
         holder.put(format!("key {number}"), vec![byte; 15_000]).await;
     }
@@ -105,18 +105,6 @@ async fn random_keys_are_written_and_scanned_in_long_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_checkpoint_on_full_disks_gets_the_space_of_long_reads() {
-    let mut holder = Holder::open(Recorder::new(Blocks::new(), 64 << 20), CONFIG, Map::new()).await;
-    holder.device.allocated_bytes_max.set(TREE_BYTES).unwrap();
-    let mut views = Vec::new();
-    for byte in 0..8 {
-        fill(&mut holder, TREE_BYTES / 5, byte).await;
-        views.push(holder.index.durable_view());
-    }
-    holder.take_over().await.check();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn only_the_first_scan_of_a_queue_passes_its_deleted_rows() {
     let mut holder = Holder::open(Recorder::new(Blocks::new(), 64 << 20), CONFIG, Map::new()).await;
     fill(&mut holder, 8 << 20, 0).await;
@@ -140,14 +128,4 @@ async fn only_the_first_scan_of_a_queue_passes_its_deleted_rows() {
         holder.put(key, "").await;
         assert!(first_row(&holder.index.durable_view()) == first_row(&holder.rows));
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn deletions_free_the_rows_of_a_merge_that_full_disks_have_suspended() {
-    let mut holder = Holder::open(Recorder::new(Blocks::new(), 64 << 20), CONFIG, Map::new()).await;
-    holder.device.reports_full.store(true, Ordering::Relaxed);
-    fill(&mut holder, TREE_BYTES / 2, 0).await;
-    holder.commit(holder.rows.clone().into_keys().map(|key| (key, None))).await;
-    holder.write_until(|holder| holder.device.allocated_bytes() <= TREE_BYTES / 16).await;
-    holder.take_over().await.check();
 }

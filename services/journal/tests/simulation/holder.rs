@@ -203,6 +203,14 @@ impl Holder {
                 }
                 Some(Stage::Stored(tree, released))
             }
+            // The disks are full.
+            Some(Stage::Taken(mut checkpoint)) if !is_fenced && self.random.one_in(3) => {
+                checkpoint.include_later_deletions(self.journal.durable_sequence());
+                let deleted_keys = checkpoint.deleted_keys();
+                Arc::make_mut(&mut volume.tree).retain(|key, _| !deleted_keys.contains(key));
+                self.journal.on_merge(Arc::clone(&volume.tree) as _);
+                Some(Stage::Taken(checkpoint))
+            }
             Some(Stage::Taken(checkpoint)) if !is_fenced => {
                 volume.store(&checkpoint);
                 Some(Stage::Stored(Arc::clone(&volume.tree), checkpoint.released))

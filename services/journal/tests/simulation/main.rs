@@ -80,4 +80,9 @@ mod planted {
     fn a_ring_that_is_reused_before_its_checkpoint_is_found() {
         must_find(bugs::JOURNAL_REUSES_RING_EARLY, search);
     }
+
+    #[test]
+    fn a_deletion_that_reaches_the_tree_before_the_journal_is_found() {
+        must_find(bugs::JOURNAL_DELETES_BEFORE_DURABLE, search);
+    }
 }

@@ -248,7 +248,7 @@ impl Journal {
         Some(Checkpoint {
             table: Arc::clone(self.layers.frozen.as_ref().expect("a table is frozen")),
             later_table: Arc::clone(&self.layers.active),
-            later_sequence: 0,
+            later_sequence: None,
             position,
             released: self.header.extents(self.tail..position.offset),
         })

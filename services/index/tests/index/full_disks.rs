@@ -1,16 +1,14 @@
 //! Deletions give space back to disks that have too little for the usual steps of the tree.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_service_index::Config;
 use holdfast_service_journal::{Limits, RING_OFFSET};
 use holdfast_testkit_random::Prng;
 
-use crate::holder::{CONFIG, Holder, Map, in_time};
+use crate::holder::{CONFIG, Holder, Map, TREE_BYTES, fill, wait_until};
 use crate::recorder::{Blocks, Recorder};
-use crate::space::{TREE_BYTES, fill};
 
 const CHECKPOINT_BYTES: usize = 256 << 10;
 const FILE_BYTES: usize = CHECKPOINT_BYTES / 8;
@@ -35,15 +33,6 @@ async fn add_rows(holder: &mut Holder, seed: u64) -> Vec<Bytes> {
 async fn delete(holder: &mut Holder, keys: impl IntoIterator<Item = Bytes>) {
     holder.commit(keys.into_iter().map(|key| (key, None))).await;
     holder.index.request_checkpoint();
-}
-
-async fn wait_until(condition: impl Fn() -> bool) {
-    in_time(async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
 }
 
 async fn wait_for_checkpoints(holder: &Holder) {

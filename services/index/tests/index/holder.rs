@@ -19,6 +19,8 @@ pub const CONFIG: Config = Config {
     limits: Limits { checkpoint_bytes: 32 << 10, checkpoint_rows: 40, transaction_bytes_max: 48 << 10 },
 };
 pub const TREE_OFFSET: u64 = RING_OFFSET + CONFIG.ring_bytes;
+/// The space of a tree that a test fills.
+pub const TREE_BYTES: usize = 2 << 20;
 const CACHE_BYTES: u64 = 256 << 10;
 /// Only so that a test that hangs fails.
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -88,12 +90,27 @@ impl Holder {
     }
 }
 
+pub async fn fill(holder: &mut Holder, bytes: usize, byte: u8) {
+    for number in 0..bytes / 15_000 {
+        holder.put(format!("key {number}"), vec![byte; 15_000]).await;
+    }
+}
+
 pub async fn open(device: &Arc<Recorder>) -> Index {
     Index::open(Arc::clone(device) as _, CONFIG, Cache::new(CACHE_BYTES)).await.expect("the index opens")
 }
 
 pub async fn in_time<T>(wait: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_MAX, wait).await.expect("the index hangs")
+}
+
+pub async fn wait_until(condition: impl Fn() -> bool) {
+    in_time(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
 }
 
 pub fn content(index: &Index) -> Map {

@@ -2,26 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_service_index::Config;
 use holdfast_service_journal::{Direction, Limits, Rows};
 use holdfast_testkit_random::Prng;
 
-use crate::holder::{CONFIG, Holder, Map, all_rows, in_time, scan};
+use crate::holder::{CONFIG, Holder, Map, TREE_BYTES, all_rows, fill, scan, wait_until};
 use crate::recorder::{Blocks, Recorder};
-
-pub const TREE_BYTES: usize = 2 << 20;
 
 async fn empty() -> Holder {
     Holder::open(Recorder::new(Blocks::new(), TREE_BYTES as u64), CONFIG, Map::new()).await
-}
-
-pub async fn fill(holder: &mut Holder, bytes: usize, byte: u8) {
-    for number in 0..bytes / 15_000 {
-        holder.put(format!("key {number}"), vec![byte; 15_000]).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -66,14 +57,12 @@ async fn an_index_with_too_many_rows_reports_that_and_goes_on_when_its_volume_ha
     let mut holder = empty().await;
     let index = Arc::clone(&holder.index);
     let device = Arc::clone(&holder.device);
-    let growing = in_time(async {
-        while !index.lacks_space() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    let growing = async {
+        wait_until(|| index.lacks_space()).await;
         let stored_bytes: usize = all_rows(&index.durable_view()).unwrap().values().map(Bytes::len).sum();
         assert!(stored_bytes > TREE_BYTES * 3 / 4, "it lacks space with {stored_bytes} bytes");
         device.tree_bytes.fetch_add(2 * TREE_BYTES as u64, Ordering::Relaxed);
-    });
+    };
     tokio::join!(fill(&mut holder, 2 * TREE_BYTES, 1), growing);
     assert!(!index.lacks_space());
     holder.take_over().await.check();

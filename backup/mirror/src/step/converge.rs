@@ -150,7 +150,8 @@ impl<S: Site> Step<'_, S> {
         self.site.delete_snapshot(&local.volume, &before).await
     }
 
-    /// First discards the half point, so that the rollback can use its space: the disks may be full.
+    /// First discards the half point, and deletes later ones that other members lack, so that the rollback can use their
+    /// space: the disks may be full.
     async fn grant_rollback(&self, local: &Local, target: PointId) -> Result<Grant, Obstacle> {
         if let Some(running) = self.running(local, target, JobKind::Rollback).await? {
             return Ok(running);
@@ -170,7 +171,9 @@ impl<S: Site> Step<'_, S> {
         }
         let epoch = self.hold(local, epoch, None).await? + 1;
         let cleared = self.snapshot(local, Purpose::Work { epoch, target, job: JobKind::Rollback }).await?;
-        self.site.delete_snapshot(&local.volume, &before).await?;
+        let whole = complete_points(&self.locals);
+        let incomplete = local.points().filter(|(id, _)| *id > target && !whole.contains(id));
+        self.delete(local, incomplete.map(|(_, snapshot)| snapshot).chain([&before]).collect()).await?;
         Ok(Grant { epoch: self.attach(local, WRITER, epoch).await?, before: cleared })
     }
 

@@ -125,6 +125,21 @@ pub fn a_standby_that_has_filled_up_during_a_point_takes_over_with_the_one_befor
 }
 
 #[test]
+fn a_full_standby_takes_over_although_one_of_its_volumes_has_the_whole_later_point() {
+    let world = &mirrored_pair();
+    let rewrite = || PAIR.iter().for_each(|name| (0..10 * SLOTS).for_each(|_| world.write(0, name)));
+    rewrite();
+    write_and_mirror(world);
+    let content = world.pair(0);
+    rewrite();
+    for (name, slots_max) in PAIR.into_iter().zip([2 * SLOTS, 2 * SLOTS - 1]) {
+        world.places[1].disks.borrow_mut().get_mut(name).unwrap().slots_max = Some(slots_max);
+    }
+    assert_eq!([0, 1].map(|site| obstacle(world, site)), [None, Some(Reason::RestoreFailed)]);
+    assert_eq!((force(world, 1), world.pair(1)), (None, content));
+}
+
+#[test]
 fn a_point_that_a_takeover_without_the_store_has_given_up_is_reported_and_stays() {
     let world = &mirrored_pair();
     world.write(0, PAIR[0]);

@@ -23,11 +23,12 @@ use std::str::FromStr;
 
 use holdfast_backup_repository::BackupId;
 use holdfast_service_names::MIRROR_HOLDER_PREFIX;
+use holdfast_service_names::hold::MIRROR_WRITER;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 /// The holder of a volume while a mover writes to it.
-pub const WRITER: &str = "mirror/writer";
+pub const WRITER: &str = MIRROR_WRITER;
 const SNAPSHOT_PREFIX: &str = "mirror-";
 pub(crate) const DIVERGED_PREFIX: &str = "diverged-";
 const HASH_DIGITS: usize = 16;
@@ -206,6 +207,8 @@ mod tests {
             let name = names.snapshot(purpose);
             assert_eq!((names.parse_snapshot(&name), other.parse_snapshot(&name)), (Some(purpose), None));
             assert!(is_passing_snapshot(&name));
+            let is_rollback = matches!(purpose, Purpose::Work { job: JobKind::Rollback, .. });
+            assert_eq!(holdfast_service_names::hold::is_rollback_snapshot(&name), is_rollback);
         }
         let holder = names.holder(7, Some(id.stamp));
         assert_eq!((names.parse_holder(&holder), other.parse_holder(&holder)), (Some((7, Some(id.stamp))), None));

@@ -2,6 +2,8 @@
 
 use crate::MIRROR_HOLDER_PREFIX;
 
+/// The holder of a standby's volume while a mover writes to it.
+pub const MIRROR_WRITER: &str = "mirror/writer";
 const REVERT_HOLDER_PREFIX: &str = "revert/";
 /// Begins the name of the snapshot with which a revert can be undone.
 pub const UNDO_SNAPSHOT_PREFIX: &str = "before-revert-";
@@ -60,6 +62,11 @@ pub fn term_of_point(snapshot: &str) -> Option<u64> {
         ["mirror", _, term, stamp, _] if stamp.len() == STAMP_DIGITS => term.parse().ok(),
         _ => None,
     }
+}
+
+/// Whether a mirror has taken this snapshot in order to go back to a point: `mirror-HASH-rollback-EPOCH-TERM-STAMP`.
+pub fn is_rollback_snapshot(snapshot: &str) -> bool {
+    snapshot.strip_prefix("mirror-").is_some_and(|rest| rest.split('-').nth(1) == Some("rollback"))
 }
 
 #[cfg(test)]

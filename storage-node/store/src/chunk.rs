@@ -236,6 +236,8 @@ pub struct Chunks {
     full: bool,
     /// See [`Chunks::set_headroom`].
     headroom_users: BTreeMap<GroupId, Headroom>,
+    /// How many they are, if those that share count as one.
+    headroom_parts: u64,
     /// See [`Chunks::set_leaderless`].
     leaderless: BTreeSet<GroupId>,
     /// Only `promises` changes it.
@@ -334,6 +336,7 @@ impl Chunks {
             payload_slots: 0,
             full: false,
             headroom_users: BTreeMap::new(),
+            headroom_parts: 0,
             leaderless: BTreeSet::new(),
             promises: Promises::default(),
             longest_state: 0,
@@ -408,9 +411,9 @@ impl Chunks {
         self.reserved_blocks -= found.cuts.drain(..).map(|cut| cut.layer.blocks_needed()).sum::<u64>();
         found.begin_commit();
         found.deleting = true;
-        self.headroom_users.remove(&group);
-        self.leaderless.remove(&group);
         let header = found.header.clone().into_deleted();
+        self.set_headroom(group, Headroom::Unneeded);
+        self.leaderless.remove(&group);
         self.commits.push_back(Commit::new(Kind::Delete, header, VecDeque::new(), self.next_read));
         self.advance();
         Ok(())

@@ -367,7 +367,7 @@ pub struct Promise {
     pub limits_install: bool,
 }
 
-/// The right of a group to the headroom of a disk, which services need in order to delete.
+/// The right of a group to the headroom of a disk, which services and standbys need in order to free space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Headroom {
     #[default]
@@ -375,6 +375,10 @@ pub enum Headroom {
     /// The disk keeps some for this group, which may not use it now.
     Kept,
     Open,
+    /// For groups that need little. The disk keeps as much for all of them as for one of the others.
+    Shared {
+        is_open: bool,
+    },
 }
 
 /// Whether a disk has space for a new entry. The best answer is the greatest.

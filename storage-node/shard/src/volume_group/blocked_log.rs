@@ -37,6 +37,7 @@ impl VolumeGroup {
         let is_due = awaited.blocked_since.is_some_and(|since| core.now.since(since) >= WITHDRAW_AFTER);
         self.awaited_commit = Some(awaited);
         if is_due && !bugs::BLOCKED_LOG_STAYS.is_planted() {
+            self.end_overdraft();
             self.replica.withdraw_uncommitted(&mut core.context());
         }
     }
@@ -45,7 +46,7 @@ impl VolumeGroup {
     fn is_log_blocked(&self, core: &Core) -> bool {
         let blocks = self.replica.uncommitted_blocks();
         // The writes of a service are not refused, so they would block the log again.
-        if blocks == 0 || self.may_use_headroom() {
+        if blocks == 0 || self.is_exempt_from_limits() {
             return false;
         }
         let answers = |voter| {

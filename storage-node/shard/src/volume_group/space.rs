@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_service_names::hold::{Hold, MIRROR_WRITER, is_rollback_snapshot};
 use holdfast_service_names::{Part, SHARE_POOL, server_address};
 use holdfast_storage_node_consensus::Refusal;
 use holdfast_storage_node_metadata::spec::Description;
@@ -11,6 +12,7 @@ use holdfast_storage_node_store::group::{Headroom, Promise, SpaceAvailable};
 use holdfast_types::id::{NodeId, ReplicaId};
 use holdfast_types::log::Position;
 use holdfast_types::time::Timestamp;
+use holdfast_wire_protocol::session::Epoch;
 
 use crate::bugs;
 use crate::core::Core;
@@ -24,6 +26,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const SILENT_VOTER_WAIT: Duration = Duration::from_secs(5);
 /// The time that the server of a share gets to learn that the disks are full. It could use all the headroom meanwhile.
 const SERVER_NOTICE_TIME: Duration = Duration::from_secs(1);
+/// 16 MiB of the headroom in each epoch. A rollback writes what it has freed, but needs a little more than that to do so.
+const STANDBY_OVERDRAFT_BLOCKS_MAX: u64 = 4096;
 
 /// Services have to write in order to delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,15 +37,26 @@ enum Service {
     Share,
 }
 
+/// The volume of a mirror's standby has to take snapshots and to write in order to give up a point that does not fit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standby {
+    Downloading,
+    ParkedOrGoingBack,
+}
+
 #[derive(Default)]
 pub(super) struct SpaceState {
-    /// These six are what [`VolumeGroup::follow_space`] has last seen.
+    /// These eight are what [`VolumeGroup::follow_space`] has last seen.
     description: Bytes,
     service: Option<Service>,
+    epoch: Epoch,
+    standby: Option<Standby>,
     headroom: Headroom,
     full_since: Option<Timestamp>,
     is_leaderless: bool,
     promise: Promise,
+    /// What this leader has proposed for a standby in this epoch, although only the headroom was left.
+    overdraft_blocks: u64,
     /// Since when the voters that answer have had too little space for a quorum.
     awaits_voter_since: Option<Timestamp>,
     /// Set while the first entry of the backlog waits for space.
@@ -97,10 +112,17 @@ impl VolumeGroup {
             self.space.full_since = are_disks_full.then_some(core.now);
             core.effects.changed.volumes.insert(self.volume());
         }
-        let headroom = match self.space.service {
-            None => Headroom::Unneeded,
-            Some(Service::Share) if !self.has_share_stopped_growing(core.now) => Headroom::Kept,
-            Some(_) => Headroom::Open,
+        if self.space.epoch != self.state().epoch() {
+            self.space.epoch = self.state().epoch();
+            self.space.overdraft_blocks = 0;
+        }
+        self.space.standby = self.standby();
+        let headroom = match (self.space.standby, self.space.service) {
+            (None, None) => Headroom::Unneeded,
+            (Some(standby), None) => Headroom::Shared { is_open: standby == Standby::ParkedOrGoingBack },
+            (Some(Standby::Downloading), Some(_)) => Headroom::Kept,
+            (None, Some(Service::Share)) if !self.has_share_stopped_growing(core.now) => Headroom::Kept,
+            (_, Some(_)) => Headroom::Open,
         };
         if headroom != self.space.headroom {
             self.space.headroom = headroom;
@@ -108,7 +130,20 @@ impl VolumeGroup {
         }
     }
 
-    /// Only a server stops on full disks; a restore or a mirror does not. Followers leave the timing to the leader.
+    fn standby(&self) -> Option<Standby> {
+        let holder = self.state().attachments().first()?.holder.as_str();
+        let is_going_back = || self.state().snapshots().iter().any(|it| is_rollback_snapshot(it.name.as_str()));
+        let is_downloading = holder == MIRROR_WRITER && !is_going_back();
+        let standby = if is_downloading { Standby::Downloading } else { Standby::ParkedOrGoingBack };
+        (Hold::of(holder) == Some(Hold::Standby)).then_some(standby)
+    }
+
+    /// The followers have no headroom for this standby, so further entries would block its log again.
+    pub(super) fn end_overdraft(&mut self) {
+        self.space.overdraft_blocks = STANDBY_OVERDRAFT_BLOCKS_MAX;
+    }
+
+    /// Only a server stops on full disks; a restore does not. Followers leave the timing to the leader.
     fn has_share_stopped_growing(&self, now: Timestamp) -> bool {
         let Some(full_since) = self.space.full_since else { return false };
         let mut holders = self.state().attachments().iter().map(|attachment| attachment.holder.to_string());
@@ -116,15 +151,15 @@ impl VolumeGroup {
         has_server && (self.leader_elsewhere().is_some() || now >= full_since + SERVER_NOTICE_TIME)
     }
 
-    /// Services may, because they stop growing by themselves.
-    pub(super) fn may_use_headroom(&self) -> bool {
-        self.space.headroom == Headroom::Open
+    /// Services are, because they stop growing by themselves.
+    pub(super) fn is_exempt_from_limits(&self) -> bool {
+        self.space.headroom == Headroom::Open && self.space.standby.is_none()
     }
 
     /// Proposes the command, unless a quorum has no space for it or it would take promised space on any voter.
     pub(super) fn propose_within_space(&mut self, core: &mut Core, command: LogCommand) -> Result<Position, Refusal> {
         let need = VolumeStateMachine::need(&command);
-        if need.frees_space || self.may_use_headroom() {
+        if need.frees_space || self.is_exempt_from_limits() {
             return self.replica.propose(&mut core.context(), command);
         }
         let group = self.replica.group();
@@ -140,8 +175,16 @@ impl VolumeGroup {
             }
             space = space.max(spare);
         }
-        match space.min(self.space_of_quorum(core, need.blocks)) {
+        let space = space.min(self.space_of_quorum(core, need.blocks));
+        // The stores leave this limit to the leader, because an entry that is in a log must not lose its space.
+        let overdraws = self.space.standby == Some(Standby::ParkedOrGoingBack)
+            && (space == SpaceAvailable::Never || self.are_disks_full(core));
+        match space {
+            _ if overdraws && self.space.overdraft_blocks >= STANDBY_OVERDRAFT_BLOCKS_MAX => {
+                return Err(Refusal::DisksFull);
+            }
             SpaceAvailable::Now => {}
+            SpaceAvailable::Never if overdraws => {}
             SpaceAvailable::Later => {
                 self.space.retry_at = Some(core.now + RETRY_AFTER);
                 return Err(Refusal::Busy);
@@ -149,6 +192,9 @@ impl VolumeGroup {
             SpaceAvailable::Never => return Err(Refusal::DisksFull),
         }
         let position = self.replica.propose(&mut core.context(), command)?;
+        if overdraws {
+            self.space.overdraft_blocks += need.blocks;
+        }
         for node in self.other_voters() {
             let Some(peer) = core.peer_spaces.get_mut(&node) else { continue };
             peer.free.take(need.blocks);

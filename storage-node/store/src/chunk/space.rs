@@ -232,7 +232,8 @@ impl Chunks {
     }
 
     fn may_use_headroom(&self, group: GroupId) -> bool {
-        self.headroom_users.get(&group) == Some(&Headroom::Open) && !bugs::HEADROOM_STAYS_CLOSED.is_planted()
+        matches!(self.headroom_users.get(&group), Some(Headroom::Open | Headroom::Shared { is_open: true }))
+            && !bugs::HEADROOM_STAYS_CLOSED.is_planted()
     }
 
     /// This is not stored.
@@ -242,6 +243,8 @@ impl Chunks {
         } else {
             self.headroom_users.remove(&group);
         }
+        let sharing = self.headroom_users.values().filter(|it| matches!(it, Headroom::Shared { .. })).count();
+        self.headroom_parts = (self.headroom_users.len() - sharing + sharing.min(1)) as u64;
     }
 
     /// The blocks above the reserve that the data of this group must leave free.
@@ -251,7 +254,7 @@ impl Chunks {
 
     pub(super) fn headroom_blocks(&self) -> u64 {
         let slots_max = HEADROOM_SLOTS_MAX.min(self.layout.slots / HEADROOM_SHARE);
-        slots_max.min(self.headroom_users.len() as u64 * HEADROOM_SLOTS_EACH) * SLOT_BLOCKS
+        slots_max.min(self.headroom_parts * HEADROOM_SLOTS_EACH) * SLOT_BLOCKS
     }
 
     /// Cancels the reservations for entries from `index` on, which were truncated, or whose append was refused.

@@ -14,9 +14,19 @@ use crate::rot::{dev, disk};
 
 /// The first site is primary, and has the volume attached. The second has its point.
 fn mirrored<'a>(store: &'a Store, disk_sizes: [&str; 2], bytes: usize) -> ([Site<'a>; 2], Volume) {
+    mirrored_on_nodes("1", store, disk_sizes, bytes)
+}
+
+/// Each site has this many nodes, each with a replica.
+fn mirrored_on_nodes<'a>(
+    nodes: &str,
+    store: &'a Store,
+    disk_sizes: [&str; 2],
+    bytes: usize,
+) -> ([Site<'a>; 2], Volume) {
     let [a, b] =
-        disk_sizes.map(|size| Site { cluster: Cluster::start_with_disks(size, &["--nodes", "1"], &[]), store });
-    a.cluster.must(&["volume", "create", "v", "--size", &bytes.to_string(), "--replicas", "1"]);
+        disk_sizes.map(|size| Site { cluster: Cluster::start_with_disks(size, &["--nodes", nodes], &[]), store });
+    a.cluster.must(&["volume", "create", "v", "--size", &bytes.to_string(), "--replicas", nodes]);
     let mut volume = a.open(&vec![0; bytes], &[], 1);
     volume.write(0, bytes);
     a.json("create", &["v"]);
@@ -77,6 +87,36 @@ fn a_standby_whose_disk_fills_up_during_a_point_takes_over_with_the_one_before()
     refused(&b.run("sync", &[]), "no space");
     assert!(b.json("promote", &["--take-over-after", "1"])["fallback"].is_string());
     b.open(&point, &[], 2);
+}
+
+/// Its short writes leave less space than a snapshot needs.
+fn take_over_after_a_scattered_point(sites: &[Site<'_>; 2], volume: &mut Volume) {
+    let [a, b] = sites;
+    let point = volume.content.clone();
+    (0..point.len()).step_by(2 * SLOT).for_each(|offset| volume.write(offset, SLOT));
+    a.json("sync", &[]);
+    refused(&b.run("sync", &[]), "no space");
+    assert!(b.json("promote", &["--take-over-after", "1"])["fallback"].is_string());
+    assert!(b.read("v", point.len()) == point, "the volume has other data");
+}
+
+#[test]
+fn a_standby_takes_over_although_a_point_has_taken_the_last_slots_of_its_disks() {
+    for nodes in ["1", "3"] {
+        let store = Store::in_directory();
+        let (sites, mut volume) = mirrored_on_nodes(nodes, &store, ["1GiB", "256MiB"], 72 * MIB);
+        take_over_after_a_scattered_point(&sites, &mut volume);
+    }
+}
+
+#[test]
+fn a_standby_takes_over_without_spare_space_and_leaves_other_volumes_what_they_were_promised() {
+    let store = Store::in_directory();
+    let (sites, mut volume) = mirrored_on_nodes("3", &store, ["1GiB", "256MiB"], 56 * MIB);
+    let standby = &sites[1].cluster;
+    standby.must(&["volume", "create", "other", "--size", "16Mi"]);
+    take_over_after_a_scattered_point(&sites, &mut volume);
+    Volume { socket: standby.attach("other", "local", &[]), ..volume }.write(0, 16 * MIB);
 }
 
 #[test]

@@ -125,6 +125,24 @@ fn only_its_users_write_into_the_headroom_and_the_disk_counts_as_full_meanwhile(
     assert!(write_new_slot(&mut fixture, 0), "a disk without an index has no headroom");
 }
 
+#[test]
+fn groups_that_share_their_headroom_keep_as_much_as_one_other() {
+    let mut fixture = Fixture::new(1, 1 << 16);
+    for id in 0..3 {
+        fixture.create(group(id), replica(id as u8 + 1), state(1, 0));
+    }
+    fixture.process_pending();
+    let mut kept_mebibytes_after = |id, headroom| {
+        fixture.chunks.set_headroom(group(id), headroom);
+        fixture.chunks.usage().data_reserved >> 20
+    };
+    assert_eq!(kept_mebibytes_after(0, Headroom::Shared { is_open: false }), 64);
+    assert_eq!(kept_mebibytes_after(1, Headroom::Shared { is_open: true }), 64);
+    assert_eq!(kept_mebibytes_after(2, Headroom::Kept), 128);
+    assert_eq!(kept_mebibytes_after(0, Headroom::Unneeded), 128);
+    assert_eq!(kept_mebibytes_after(1, Headroom::Unneeded), 64);
+}
+
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_disk_that_ends_when_it_is_full_is_found() {

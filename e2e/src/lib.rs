@@ -5,6 +5,7 @@
 
 pub mod command;
 pub mod dashboard;
+pub mod pgbench;
 pub mod progress;
 pub mod specs;
 pub mod writer;

@@ -2,10 +2,12 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_crds::names::{APART, CSI_DRIVER};
 use holdfast_e2e::command::kubectl;
+use holdfast_e2e::pgbench::Longest;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kube::Api;
@@ -17,6 +19,8 @@ use crate::lanes::{Cases, postgres, scale};
 use crate::objects::{self, CLUSTER, Mode};
 use crate::wait::{Seen, until, watch_until};
 
+/// The longest that a transaction may run while replicas move.
+const TRANSACTION_MAX: Duration = Duration::from_secs(1);
 /// Each is promised a twentieth of a disk.
 const FILLERS: usize = 10;
 /// VolumeAttributesClasses, each with its disk class and its locality.
@@ -69,16 +73,19 @@ async fn under_pgbench(environment: &Environment<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the lines that report transactions of more than a second.
-async fn run_pgbench(is_done: &Cell<bool>) -> Result<Vec<String>> {
-    let load = ["pgbench", "--no-vacuum", "--rate=20", "--time=30", "--latency-limit=1000", "postgres"];
+/// Returns the longest times of each period in which one was above its limit.
+async fn run_pgbench(is_done: &Cell<bool>) -> Result<Vec<Longest>> {
+    let load = ["pgbench", "--no-vacuum", "--rate=20", "--time=30", "--log", "--log-prefix=/tmp/growth", "postgres"];
     let mut stalls = Vec::new();
     while !is_done.get() {
         let report = postgres::in_pod(&load, STEP_TIMEOUT).await?;
         ensure!(report.contains("number of failed transactions: 0 "), "{report}");
-        let late = report.lines().find(|line| line.contains("latency limit:")).context("pgbench reports no limit")?;
-        println!("{late}");
-        stalls.extend((!late.contains("limit: 0/")).then(|| late.to_owned()));
+        let log = postgres::in_pod(&["sh", "-c", "cat /tmp/growth.* && rm /tmp/growth.*"], STEP_TIMEOUT).await?;
+        let longest = Longest::of_log(&log)?;
+        println!("the longest transaction took {:.0?}, and {:.0?} with its queue", longest.running, longest.with_queue);
+        if longest.running > TRANSACTION_MAX || longest.with_queue > postgres::STALL_MAX {
+            stalls.push(longest);
+        }
     }
     Ok(stalls)
 }

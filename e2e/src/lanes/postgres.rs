@@ -22,7 +22,7 @@ const SCALE: &str = "20";
 const LOAD: Duration = Duration::from_secs(300);
 const KILL_EVERY: Duration = Duration::from_secs(20);
 /// The longest that a transaction may take. A failover takes less than a second of it; the rest is for a busy host.
-const STALL_MAX: Duration = Duration::from_secs(3);
+pub const STALL_MAX: Duration = Duration::from_secs(3);
 
 pub async fn run(cases: &Cases<'_>) {
     let environment = cases.environment;

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_in_the_queue_is_told_from_that_of_the_transaction() {
+    fn the_running_time_excludes_the_time_in_the_queue() {
         let log = "0 1 401000 0 1799520455 531 1000\n0 2 1200000 0 1799520456 77 1100000\n0 3 4100 0 1799520457 9 90\n";
         let longest = Longest::of_log(log).unwrap();
         assert_eq!(longest.running, Duration::from_millis(400));

@@ -24,7 +24,8 @@ impl Longest {
                 let microseconds = line.split(' ').nth(index).and_then(|field| field.parse().ok());
                 microseconds.map(Duration::from_micros).with_context(|| format!("pgbench has logged {line:?}"))
             };
-            let (latency, queued) = (time(2)?, time(6)?);
+            let latency = time(2)?;
+            let queued = time(6)?;
             longest.running = longest.running.max(latency.saturating_sub(queued));
             longest.with_queue = longest.with_queue.max(latency);
         }

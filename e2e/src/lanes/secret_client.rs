@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::objects;
-use crate::wait::{Seen, until};
+use crate::wait::{Seen, run_beside, until};
 
 const END_FILE: &str = "/tmp/end";
 
@@ -59,9 +59,11 @@ impl SecretClient<'_> {
     pub async fn check_during(&self, faults: impl Future<Output = Result<()>>) -> Result<()> {
         let faults = async {
             faults.await?;
-            kubectl(&["exec", "--namespace", self.environment.namespace, self.pod, "--", "touch", END_FILE]).await
+            kubectl(&["exec", "--namespace", self.environment.namespace, self.pod, "--", "touch", END_FILE]).await?;
+            Ok(())
         };
-        println!("{}", tokio::try_join!(self.run_within(&["check", END_FILE], ROLLOUT_TIMEOUT), faults)?.0);
+        let workload = self.run_within(&["check", END_FILE], Duration::MAX);
+        println!("{}", run_beside(workload, faults, ROLLOUT_TIMEOUT).await?);
         Ok(())
     }
 }

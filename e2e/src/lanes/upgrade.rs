@@ -38,7 +38,8 @@ const IDLE: (&str, Mode) = ("upgrade-idle", Mode::Ext4);
 /// A claim with the content of a snapshot of the former version.
 const RESTORED: &str = "upgrade-restored";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
-const FURTHER: u64 = 500;
+/// The writes that show that a writer continues. On two busy cores, each writer makes only one or two in a second.
+const FURTHER: u64 = 100;
 /// An image that need not exist: its tag alone makes the operator refuse it.
 const TOO_NEW: &str = "holdfast:99.0.0";
 

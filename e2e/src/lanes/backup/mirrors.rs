@@ -94,6 +94,8 @@ pub async fn lose(world: &World<'_>) -> Result<()> {
     world.wait_for_reason(MIRROR, "Diverged", "Diverged").await?;
     let late = in_pod(environment, "data", "echo late > /volume/late && sync /volume/late").await;
     ensure!(late.is_err(), "the pod of the former primary is not fenced");
+    // Until the backups of what has diverged are complete, the reason is `Copying`.
+    world.wait_for_reason(MIRROR, "Ready", "Diverged").await?;
     let explained = run_plugin(&["explain", "mirror", &format!("{}/db", environment.namespace)]).await?;
     print!("{explained}{}", kubectl(&["get", "volumemirrors", "--namespace", environment.namespace]).await?);
     ensure!(explained.contains("spec.resyncAfter to 2") && explained.contains("kept of data"), "{explained}");

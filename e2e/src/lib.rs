@@ -8,4 +8,5 @@ pub mod dashboard;
 pub mod pgbench;
 pub mod progress;
 pub mod specs;
+pub mod workload;
 pub mod writer;

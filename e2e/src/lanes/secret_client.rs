@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_e2e::command::{kubectl, run as command};
+use holdfast_e2e::workload::run_beside;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use serde_json::json;
 
 use crate::environment::{Environment, ROLLOUT_TIMEOUT, STEP_TIMEOUT};
 use crate::objects;
-use crate::wait::{Seen, run_beside, until};
+use crate::wait::{Seen, until};
 
 const END_FILE: &str = "/tmp/end";
 
